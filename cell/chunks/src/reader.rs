@@ -1,7 +1,7 @@
 //! Reads whole blocks of a local chunk and verifies each before it is returned.
 //!
 //! A copy that fails verification or cannot be read is dropped from the chunk index. The chunk then counts as missing
-//! on this disk until it is written again.
+//! on this disk until it is written again. A read that fails for lack of memory leaves the copy in the index.
 
 use crate::{
     ChunkId, ReplicaReadError, contents,
@@ -30,7 +30,7 @@ pub(crate) fn read(
         return Err(ReplicaReadError::InvalidRange { range: range.clone(), len: location.len });
     }
     let blocks = read_record(&extent, id, &location, range)
-        .map_err(|reason| handle_unreadable_record(disk_components, id, location, reason))?;
+        .map_err(|error| handle_unreadable_record(disk_components, id, location, error))?;
     metrics::counter!("bulkhead_chunk_bytes_read_total").increment(blocks.payload.data().len() as u64);
     Ok(blocks)
 }
@@ -61,7 +61,7 @@ pub(crate) fn read_at(
         .filter(|(location, _)| *location == record_location)
         .ok_or(ReplicaReadError::Missing)?;
     let blocks = read_record(&extent, id, &record_location, &(0..record_location.len))
-        .map_err(|reason| handle_unreadable_record(disk_components, id, record_location, reason))?;
+        .map_err(|error| handle_unreadable_record(disk_components, id, record_location, error))?;
     Ok(blocks.payload)
 }
 
@@ -72,7 +72,7 @@ pub(crate) fn read_at(
 /// Returns [`ReplicaReadError::Damaged`] if the record is not intact.
 pub fn verify_at(index: &ChunkIndex, id: ChunkId, location: RecordLocation) -> Result<(), ReplicaReadError> {
     let entry = index.extent(location.extent_id).ok_or(ReplicaReadError::Missing)?;
-    read_bypassing_cache(&entry.extent, id, &location).map(drop).map_err(ReplicaReadError::Damaged)
+    read_bypassing_cache(&entry.extent, id, &location).map(drop)
 }
 
 /// Verifies the whole chunk by reading it from the disk, bypassing the page cache. Returns the length of its payload.
@@ -82,14 +82,18 @@ pub fn verify_at(index: &ChunkIndex, id: ChunkId, location: RecordLocation) -> R
 pub(crate) fn verify(disk_components: &DiskComponents, id: ChunkId) -> Result<u32, ReplicaReadError> {
     let (location, extent) = disk_components.index.get_with_extent(id).ok_or(ReplicaReadError::Missing)?;
     read_bypassing_cache(&extent, id, &location)
-        .map_err(|reason| handle_unreadable_record(disk_components, id, location, reason))?;
+        .map_err(|error| handle_unreadable_record(disk_components, id, location, error))?;
     Ok(location.len)
 }
 
 /// Reads the whole chunk from the disk, bypassing the page cache.
-fn read_bypassing_cache(extent: &Extent, id: ChunkId, location: &RecordLocation) -> Result<VerifiedBlocks, String> {
+fn read_bypassing_cache(
+    extent: &Extent,
+    id: ChunkId,
+    location: &RecordLocation,
+) -> Result<VerifiedBlocks, ReplicaReadError> {
     let end = location.offset() + record_bytes(location.len);
-    extent.file.evict_cached(location.offset()..end).map_err(|error| error.to_string())?;
+    extent.file.evict_cached(location.offset()..end).map_err(classify_io_error)?;
     read_with(extent, id, location, &(0..location.len), |len, offset| extent.file.read_uncached(len, offset))
 }
 
@@ -108,8 +112,9 @@ fn handle_unreadable_record(
     disk_components: &DiskComponents,
     id: ChunkId,
     location: RecordLocation,
-    reason: String,
+    error: ReplicaReadError,
 ) -> ReplicaReadError {
+    let ReplicaReadError::Damaged(reason) = error else { return error };
     if is_unreadable_due_to_disk_failure(disk_components, location) {
         return ReplicaReadError::Unreachable(format!("a disk is failing: {reason}"));
     }
@@ -119,12 +124,19 @@ fn handle_unreadable_record(
     ReplicaReadError::Damaged(reason)
 }
 
+/// Treats a failed read as damage, unless the kernel was out of memory, which says nothing about the record.
+fn classify_io_error(error: io::Error) -> ReplicaReadError {
+    let is_out_of_memory = error.kind() == io::ErrorKind::OutOfMemory;
+    let reason = error.to_string();
+    if is_out_of_memory { ReplicaReadError::Unreachable(reason) } else { ReplicaReadError::Damaged(reason) }
+}
+
 fn read_record(
     extent: &Extent,
     id: ChunkId,
     location: &RecordLocation,
     range: &Range<u32>,
-) -> Result<VerifiedBlocks, String> {
+) -> Result<VerifiedBlocks, ReplicaReadError> {
     read_with(extent, id, location, range, |len, offset| read_bytes(&*extent.file, len, offset))
 }
 
@@ -135,29 +147,29 @@ fn read_with(
     location: &RecordLocation,
     range: &Range<u32>,
     read: impl Fn(usize, u64) -> io::Result<Bytes>,
-) -> Result<VerifiedBlocks, String> {
+) -> Result<VerifiedBlocks, ReplicaReadError> {
     let blocks = covering_blocks(range);
     let from = blocks.start * BLOCK_BYTES;
     let to = (blocks.end * BLOCK_BYTES).min(location.len as usize);
     let payload_offset = header_and_crc_table_bytes(location.len);
-    let to_message = |error: io::Error| error.to_string();
 
     // If the range starts in the first block, fetch the header, the CRC table and the payload in a single read.
     let first_read_len = if from == 0 { payload_offset + to } else { payload_offset };
-    let record_prefix = read(first_read_len, location.offset()).map_err(to_message)?;
-    let crcs = check_head(&record_prefix, extent, id, location)?;
+    let record_prefix = read(first_read_len, location.offset()).map_err(classify_io_error)?;
+    let crcs = check_head(&record_prefix, extent, id, location).map_err(ReplicaReadError::Damaged)?;
     let data = if from == 0 {
         record_prefix.slice(payload_offset..)
     } else {
-        read(to - from, location.offset() + (payload_offset + from) as u64).map_err(to_message)?
+        read(to - from, location.offset() + (payload_offset + from) as u64).map_err(classify_io_error)?
     };
 
-    let payload = Payload::verify(data, &crcs[blocks]).map_err(|bad_block| bad_block.to_string())?;
+    let payload =
+        Payload::verify(data, &crcs[blocks]).map_err(|bad_block| ReplicaReadError::Damaged(bad_block.to_string()))?;
     if payload.data().len() == location.len as usize && is_invalid_shard(id, &payload) {
-        return Err("the shard does not match its trailer".to_owned());
+        return Err(ReplicaReadError::Damaged("the shard does not match its trailer".to_owned()));
     }
 
-    let start = u32::try_from(from).map_err(|error| error.to_string())?;
+    let start = u32::try_from(from).map_err(|error| ReplicaReadError::Damaged(error.to_string()))?;
     Ok(VerifiedBlocks { start_offset: start, payload })
 }
 

@@ -39,6 +39,8 @@ pub enum DiskFault {
     Power(u64),
     /// The `n`th read from now fails with EIO.
     Read(u64),
+    /// The `n`th read from now fails with ENOMEM.
+    ReadNoMemory(u64),
 }
 
 /// A handle to an in-memory disk. The disk's state is shared by all handles and survives
@@ -164,7 +166,11 @@ impl FaultyDisk {
 
     /// Returns whether a read failure or a power failure is still scheduled.
     pub fn will_fail_a_read(&self) -> bool {
-        self.state.lock().faults.iter().any(|fault| matches!(fault, DiskFault::Read(_) | DiskFault::Power(_)))
+        self.state
+            .lock()
+            .faults
+            .iter()
+            .any(|fault| matches!(fault, DiskFault::Read(_) | DiskFault::ReadNoMemory(_) | DiskFault::Power(_)))
     }
 
     /// Flips a bit of a file, in the cache and on the medium. Does nothing when the file is shorter.
@@ -241,6 +247,7 @@ impl FaultyDisk {
             DiskFault::Sync(_)
             | DiskFault::Directory(_)
             | DiskFault::Read(_)
+            | DiskFault::ReadNoMemory(_)
             | DiskFault::SilentCorruption(_)
             | DiskFault::Power(_) => None,
         })
@@ -271,6 +278,7 @@ impl FaultyDisk {
             | DiskFault::Sync(_)
             | DiskFault::Directory(_)
             | DiskFault::Read(_)
+            | DiskFault::ReadNoMemory(_)
             | DiskFault::Power(_) => true,
         });
 
@@ -482,8 +490,15 @@ impl DiskFile for FaultyFile {
     }
 
     fn read_at(&self, buffer: &mut Vec<u8>, len: usize, offset: u64) -> io::Result<()> {
-        self.disk.check_faults(|fault| {
-            if let DiskFault::Read(countdown) = fault { Some((countdown, io::ErrorKind::Other)) } else { None }
+        self.disk.check_faults(|fault| match fault {
+            DiskFault::Read(countdown) => Some((countdown, io::ErrorKind::Other)),
+            DiskFault::ReadNoMemory(countdown) => Some((countdown, io::ErrorKind::OutOfMemory)),
+            DiskFault::Write(_)
+            | DiskFault::WriteNoSpace(_)
+            | DiskFault::Sync(_)
+            | DiskFault::Directory(_)
+            | DiskFault::SilentCorruption(_)
+            | DiskFault::Power(_) => None,
         })?;
         let from = to_usize(offset)?;
         let content = self.content.lock();

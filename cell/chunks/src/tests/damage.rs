@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::{
+    disk::DiskFault,
     extent::ExtentId,
     format::{PAGE_BYTES, RecordHeader, encode_crc_table, record_bytes},
 };
@@ -50,6 +51,17 @@ async fn damaged_copy_is_replaced_by_a_new_put() {
     assert_eq!(read_chunk(&store, 1, 5_000).await, Ok(chunk_data(1, 5_000)));
 
     let store = open_store(&disk.simulate_power_loss()).await;
+    assert_eq!(read_chunk(&store, 1, 5_000).await, Ok(chunk_data(1, 5_000)));
+}
+
+#[tokio::test]
+async fn read_that_runs_out_of_memory_keeps_the_copy() {
+    let disk = new_disk(0);
+    let store = open_store(&disk).await;
+    store.put(chunk(1, 5_000), deadline()).await.expect("stored");
+
+    disk.schedule_fault(DiskFault::ReadNoMemory(0));
+    assert!(matches!(read_chunk(&store, 1, 5_000).await, Err(ReplicaReadError::Unreachable(_))));
     assert_eq!(read_chunk(&store, 1, 5_000).await, Ok(chunk_data(1, 5_000)));
 }
 
