@@ -26,6 +26,8 @@ pub const NEW_CELL: &str = "new-large-cell";
 pub const OLD_CELL: &str = "old-large-cell";
 /// A scenario with a single cell that needs no certificate.
 pub const DISASTER_STEP: &str = "disaster";
+/// A scenario that needs replication to be left without a worker, so the built-in worker must not take over.
+pub const WORKERS_REPLICAS_STEP: &str = "workers-replicas";
 
 pub const LARGE_CELL_NODES: usize = 9;
 
@@ -74,7 +76,7 @@ impl FleetLayout {
                 .or(has_step(&[THREE_VOTERS_STEP, NEW_CELL]).then_some(3)),
             inline_cap: has_step(&[INLINE_CAP]).then_some(300),
             has_old_format: has_step(&[OLD_CELL]),
-            has_built_in_worker: seed % 4 == 3,
+            has_built_in_worker: seed % 4 == 3 && !has_step(&[WORKERS_REPLICAS_STEP]),
             is_disaster: has_step(&[DISASTER_STEP]),
             has_packs: has_step(&["put-overlapping", "copy-range"]),
             has_coding: has_step(&[ERASURE_CODING_STEP]),

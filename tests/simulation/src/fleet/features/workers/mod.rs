@@ -10,6 +10,7 @@ mod scenarios;
 use super::{Action, Actor, Feature, Invariant, outages::run_with_outage};
 use crate::{
     fleet::{
+        layout::WORKERS_REPLICAS_STEP,
         plan::{ACCOUNT_COUNT, Step},
         programs::WORKER_HOSTS,
         scenario::Fleet,
@@ -37,7 +38,7 @@ impl Feature for Workers {
             "workers-rewind",
             "workers-residency",
             "workers-built-in",
-            "workers-replicas",
+            WORKERS_REPLICAS_STEP,
             "workers-backups",
         ];
 
@@ -62,7 +63,7 @@ impl Feature for Workers {
             "workers-alone" => scenarios::stop_control_plane(fleet, step).await,
             "workers-stale" => scenarios::run_outdated_jobs(fleet).await,
             "workers-rewind" => scenarios::run_rewind_and_recovery(fleet).await,
-            "workers-replicas" => replicas::run_outdated_job(fleet, step).await,
+            WORKERS_REPLICAS_STEP => replicas::run_outdated_job(fleet, step).await,
             "workers-backups" => backups::run_outdated_job(fleet).await,
             "workers-residency" => scenarios::run_residency(fleet).await,
             "workers-built-in" => scenarios::run_built_in_worker(fleet).await,

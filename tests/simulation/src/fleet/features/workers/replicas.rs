@@ -3,7 +3,7 @@
 
 use super::{
     run_with_partition,
-    scenarios::{ACCOUNT, NO_WORKER, expect_replica, expect_replicated, write_version},
+    scenarios::{ACCOUNT, NO_WORKER, expect_replica, expect_replicated, run_and_wait, write_version},
 };
 use crate::{
     fleet::{
@@ -26,17 +26,20 @@ const POLL_WAIT_MS: u64 = 3_000;
 /// Fails the destination account over while the workers can reach its old cell but not the control plane. Writes must
 /// not be reported as replicated to that old cell.
 pub async fn run_outdated_job(fleet: &Fleet, step: Step) {
-    let source_cell = fleet.current_cell(ACCOUNT).await;
     let old_cell = fleet.current_cell(DESTINATION_ACCOUNT).await;
-    assert_ne!(source_cell, old_cell);
+    let standby_cell = 2 - region_index(old_cell);
+
+    // `check_other_revocations` needs both accounts to be in the same region after the failover.
+    if region_index(fleet.current_cell(ACCOUNT).await) != region_index(standby_cell) {
+        let id = fleet.account_id(ACCOUNT);
+        run_and_wait(fleet, "move", format!("account move {id} --to c{standby_cell}")).await;
+        run_and_wait(fleet, "release", format!("account moves release {id} --yes")).await;
+    }
+
+    let source_cell = fleet.current_cell(ACCOUNT).await;
     Replication.act(fleet, step).await;
 
-    let line = format!(
-        "account standby add {} --to c{} --wait 60",
-        fleet.account_id(DESTINATION_ACCOUNT),
-        2 - region_index(old_cell)
-    );
-
+    let line = format!("account standby add {} --to c{standby_cell} --wait 60", fleet.account_id(DESTINATION_ACCOUNT));
     assert!(fleet.run_cli_and_record("add-standby", DESTINATION_ACCOUNT, line).await.is_success());
     expect_replicated(fleet).await;
     let isolated_hosts = [WORKER_HOSTS.concat(), fleet.layout.initial_nodes(old_cell)].concat();
