@@ -1,6 +1,7 @@
 //! Checks the tables in the reference documentation that are generated from the code. Run these tests with
 //! `UPDATE_EXPECT=1` to update them.
 
+use bulkhead_model::rejection::{Reason, ReasonDescription};
 use bulkhead_policy::{Key, ValueType};
 use bulkhead_s3::{Call, CallClass};
 use std::{collections::BTreeMap, fs, path::Path};
@@ -68,4 +69,17 @@ fn reference_lists_exactly_the_supported_condition_keys() {
     lines.extend(keys_by_type.iter().map(|(label, names)| row(label, names)));
 
     assert_generated("condition-keys.md", &lines);
+}
+
+#[test]
+fn reference_lists_every_refusal_reason() {
+    let header = "| Reason | Refused by | Cause | Tenant action | Operator action |";
+    let mut lines = vec![header.to_owned(), "|---|---|---|---|---|".to_owned()];
+
+    for reason in Reason::ALL {
+        let ReasonDescription { refused_by, cause, tenant_action, operator_action } = reason.description();
+        lines.push(format!("| `{reason}` | {refused_by} | {cause} | {tenant_action} | {operator_action} |"));
+    }
+
+    assert_generated("refusals.md", &lines);
 }
