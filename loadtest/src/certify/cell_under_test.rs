@@ -457,29 +457,36 @@ impl CellUnderTest {
     }
 }
 
-/// Deletes a bucket and its objects.
+/// Deletes a bucket and its objects. Failed requests are retried until nothing has been deleted for
+/// [`AVAILABILITY_TIMEOUT`], because a node that was just restarted responds with `503` until its index is current.
 async fn remove_bucket(test_account: &TestAccount) -> anyhow::Result<()> {
     let mut session = Session::new(test_account.target.clone(), PayloadSigning::Unsigned);
-    let mut deadline = clock::now() + AVAILABILITY_TIMEOUT;
     loop {
-        let query = ListQuery { bucket: &test_account.bucket, ..ListQuery::default() };
-        let page = match session.list_page(&query, None).await {
-            Outcome::Rejected(rejection) if rejection.code == "NoSuchBucket" => return Ok(()),
-            outcome => outcome.require_ok("listing what is left")?,
-        };
-
-        if page.objects.is_empty() {
-            return session.delete_bucket(&test_account.bucket).await.require_ok("deleting the bucket");
-        }
-
-        let keys: Vec<String> = page.objects.into_iter().map(|object| object.key).collect();
-        match session.delete_all(&test_account.bucket, &keys).await.require_ok("deleting") {
-            Ok(0) => deadline = clock::now() + AVAILABILITY_TIMEOUT,
-            Ok(remaining) if clock::now() >= deadline => anyhow::bail!("{remaining} objects cannot be deleted"),
-            Err(error) if clock::now() >= deadline => return Err(error),
-            Ok(_) | Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+        let attempt = async || delete_page_or_bucket(&mut session, &test_account.bucket).await;
+        let is_removed = clock::retry(AVAILABILITY_TIMEOUT, attempt).await?;
+        if is_removed {
+            return Ok(());
         }
     }
+}
+
+/// Deletes one page of objects, or the bucket if it is empty. Returns whether the bucket no longer exists.
+async fn delete_page_or_bucket(session: &mut Session, bucket: &str) -> anyhow::Result<bool> {
+    let query = ListQuery { bucket, ..ListQuery::default() };
+    let page = match session.list_page(&query, None).await {
+        Outcome::Rejected(rejection) if rejection.code == "NoSuchBucket" => return Ok(true),
+        outcome => outcome.require_ok("listing what is left")?,
+    };
+
+    if page.objects.is_empty() {
+        session.delete_bucket(bucket).await.require_ok("deleting the bucket")?;
+        return Ok(true);
+    }
+
+    let keys: Vec<String> = page.objects.into_iter().map(|object| object.key).collect();
+    let remaining = session.delete_all(bucket, &keys).await.require_ok("deleting")?;
+    anyhow::ensure!(remaining == 0, "{remaining} objects cannot be deleted");
+    Ok(false)
 }
 
 fn random_key() -> String {
