@@ -1,4 +1,4 @@
-"""Turns the measurements of `all` into results.csv, chart.svg and Markdown tables: report.py DIR"""
+"""Turns the measurements of `all` into results.csv and Markdown tables: report.py DIR"""
 
 import csv
 import json
@@ -8,8 +8,7 @@ from statistics import median
 from typing import NamedTuple
 
 CELL, ROUTER, PREVIOUS = "Bulkhead", "Via a router", "Previous build"
-COLOURS = {CELL: "#0b5cad", ROUTER: "#56b4e9", "Garage": "#e69f00", "MinIO": "#cc79a7", "SeaweedFS": "#009e73"}
-PEERS = list(COLOURS)[2:]
+PEERS = ["Garage", "MinIO", "SeaweedFS"]
 # The two sides of each comparison, by the prefix of its files.
 SIDES = {peer.lower(): (CELL, peer) for peer in PEERS} | {"router": (CELL, ROUTER), "previous": (ROUTER, PREVIOUS)}
 
@@ -47,29 +46,11 @@ def ratio(windows: list[Window], system: str, peer: str) -> float:
 
 
 def systems(windows: list[Window]) -> list[str]:
-    return [system for system in COLOURS if any(one.system == system for one in windows)]
+    return [system for system in (CELL, ROUTER, *PEERS) if any(one.system == system for one in windows)]
 
 
 def shown(value: float) -> str:
     return f"{value:,.{1 if value < 100 else 0}f}"
-
-
-def chart(cases: dict[str, list[Window]]) -> str:
-    """Draws one panel of bars for each case, scaled to its fastest system."""
-    height = 45 + 146 * -(-len(cases) // 3)
-    lines = [
-        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 900 {height}" font-family="sans-serif" font-size="12">',
-        '<rect width="100%" height="100%" fill="white"/><text x="15" y="24" font-size="15">Requests per second (higher is better)</text>',
-    ]
-    for number, (name, windows) in enumerate(cases.items()):
-        rates = {system: rate(windows, system) for system in systems(windows)}
-        lines.append(f'<g transform="translate({15 + 295 * (number % 3)} {58 + 146 * (number // 3)})"><text font-weight="bold">{name}</text>')
-        for row, (system, value) in enumerate(rates.items()):
-            top, width = 10 + 21 * row, round(150 * value / max(rates.values()))
-            bar = f'<rect x="75" y="{top}" width="{width}" height="16" fill="{COLOURS[system]}"/>'
-            lines.append(f'<text y="{top + 12}">{system}</text>{bar}<text x="{80 + width}" y="{top + 12}">{shown(value)}</text>')
-        lines.append("</g>")
-    return "\n".join([*lines, "</svg>\n"])
 
 
 def main(directory: Path) -> None:
@@ -79,7 +60,6 @@ def main(directory: Path) -> None:
         cases.setdefault(one.case.replace(" x", ", ").replace("KiB", " KiB").replace("MiB", " MiB") + " clients", []).append(one)
     with (directory / "results.csv").open("w") as file:
         csv.writer(file, lineterminator="\n").writerows([Window._fields, *measured])
-    (directory / "chart.svg").write_text(chart(cases))
 
     columns = systems(measured)
     print(f"| Requests per second | {' | '.join(columns)} | Ratio to the best peer |\n|---|{'--:|' * len(columns)}--:|")
