@@ -5,8 +5,10 @@
 
 use crate::{client::Outcome, clock, latency::LatencyHistogram, workload::content::ContentMismatch};
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::task::JoinSet;
@@ -132,6 +134,30 @@ pub async fn run_closed_loop<W: LoadWorker>(
     total
 }
 
+/// Starts a task for each worker. The tasks share `items`: each calls `process` for one item after the other, and
+/// returns its worker when no item is left.
+pub fn spawn_for_each<W: Send + 'static, T: Send + 'static>(
+    workers: Vec<W>,
+    items: impl Iterator<Item = T> + Send + 'static,
+    process: impl Fn(&mut W, T) -> BoxFuture<'_, anyhow::Result<()>> + Copy + Send + 'static,
+) -> JoinSet<anyhow::Result<W>> {
+    let items = Arc::new(Mutex::new(items));
+    let mut tasks = JoinSet::new();
+    for mut worker in workers {
+        let items = items.clone();
+        tasks.spawn(async move {
+            loop {
+                let item = items.lock().next();
+                let Some(item) = item else { return anyhow::Ok(worker) };
+                let operation = process(&mut worker, item);
+                operation.await?;
+            }
+        });
+    }
+
+    tasks
+}
+
 /// Waits for all tasks and collects their results. The first failure aborts the remaining tasks.
 pub async fn join_tasks<T: 'static>(mut tasks: JoinSet<anyhow::Result<T>>) -> anyhow::Result<Vec<T>> {
     let mut results = Vec::new();
@@ -210,6 +236,21 @@ mod tests {
         assert!(sample.errors["503 SlowDown"] > 0);
         assert!(sample.latency.quantile_ms(0.0) >= 10.0, "{} ms", sample.latency.quantile_ms(0.0));
         assert_eq!(calls, 2);
+    }
+
+    #[tokio::test]
+    async fn workers_process_each_item_once() {
+        let tasks = spawn_for_each(vec![Vec::<u64>::new(); 3], 0..10_u64, |processed, item| {
+            Box::pin(async move {
+                tokio::task::yield_now().await;
+                processed.push(item);
+                anyhow::Ok(())
+            })
+        });
+
+        let mut processed = join_tasks(tasks).await.expect("no worker fails").concat();
+        processed.sort_unstable();
+        assert_eq!(processed, Vec::from_iter(0..10_u64));
     }
 
     struct Counter(u64);

@@ -2,17 +2,10 @@
 
 use crate::{
     client::{PayloadSigning, S3Target, Session},
-    driver::join_tasks,
+    driver::{join_tasks, spawn_for_each},
     workload::ObjectContent,
 };
-use std::{
-    ops::Range,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-};
-use tokio::task::JoinSet;
+use std::{ops::Range, sync::Arc};
 
 /// Writes version 1 of an object for each number, over up to `connections` connections. `key_and_length` returns the
 /// object's key and length for a number. Failed writes are retried.
@@ -24,31 +17,19 @@ pub async fn populate(
     bucket: &str,
     numbers: Range<u64>,
     connections: u64,
-    key_and_length: impl Fn(u64) -> (String, u64) + Clone + Send + 'static,
+    key_and_length: impl Fn(u64) -> (String, u64) + Send + 'static,
 ) -> anyhow::Result<()> {
-    let Range { start, end } = numbers;
-    let next_number = Arc::new(AtomicU64::new(start));
+    let writers: Vec<(Session, String)> = (0..connections.min(numbers.end.saturating_sub(numbers.start)))
+        .map(|_| (Session::new(target.clone(), PayloadSigning::Unsigned), bucket.to_owned()))
+        .collect();
 
-    let mut writers = JoinSet::new();
-    for _ in 0..connections.min(end.saturating_sub(start)) {
-        let mut session = Session::new(target.clone(), PayloadSigning::Unsigned);
-        let bucket = bucket.to_owned();
-        let next_number = next_number.clone();
-        let key_and_length = key_and_length.clone();
-
-        writers.spawn(async move {
-            loop {
-                let number = next_number.fetch_add(1, Ordering::Relaxed);
-                if number >= end {
-                    return anyhow::Ok(());
-                }
-
-                let (key, length) = key_and_length(number);
+    let tasks =
+        spawn_for_each(writers, numbers.map(key_and_length), |(session, bucket), (key, length): (String, u64)| {
+            Box::pin(async move {
                 let content = ObjectContent::new(&key, 1, length);
-                session.ensure_object(&bucket, &key, 1, content).await.require_ok(&format!("filling {key}"))?;
-            }
+                session.ensure_object(bucket, &key, 1, content).await.require_ok(&format!("filling {key}"))
+            })
         });
-    }
 
-    join_tasks(writers).await.map(drop)
+    join_tasks(tasks).await.map(drop)
 }

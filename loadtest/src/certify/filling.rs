@@ -10,6 +10,7 @@ use super::{
 use crate::{
     client::{ListQuery, Outcome, PayloadSigning, Session},
     clock,
+    driver::{join_tasks, spawn_for_each},
     limits::CELL_FILL_CONNECTIONS,
     load::LoadReport,
     workload::ObjectContent,
@@ -17,14 +18,7 @@ use crate::{
 use anyhow::Context as _;
 use bulkhead_api::certificate::Threshold;
 use bulkhead_model::{api::cell::CellUsage, blueprint::Capacity, certification::Phase};
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::{Duration, Instant},
-};
-use tokio::task::JoinSet;
+use std::time::{Duration, Instant};
 
 /// The object size. It is small enough for objects to be stored inline in the index, of which every node holds a
 /// complete copy.
@@ -94,15 +88,19 @@ fn objects_that_fit(capacity: &Capacity, usage: &CellUsage) -> u64 {
 
 async fn fill(account: &TestAccount, target_objects: u64, time_limit: Duration) -> anyhow::Result<FillResult> {
     let started_at = clock::now();
-    let next_number = Arc::new(AtomicU64::new(0));
-    let mut writers = JoinSet::new();
-    for _ in 0..CELL_FILL_CONNECTIONS {
-        writers.spawn(write(account.clone(), next_number.clone(), target_objects, (started_at, time_limit)));
-    }
+    let new_writer = |_| Writer {
+        session: Session::new(account.target.clone(), PayloadSigning::Unsigned),
+        bucket: account.bucket.clone(),
+        started_at,
+        writes_per_second: Vec::new(),
+    };
+    let writers: Vec<Writer> = (0..CELL_FILL_CONNECTIONS).map(new_writer).collect();
+    let numbers = (0..target_objects).take_while(move |_| clock::now() - started_at < time_limit);
+    let tasks = spawn_for_each(writers, numbers, |writer, number| Box::pin(writer.write(number)));
 
     let mut fill_result = FillResult { objects: 0, writes_per_second: Vec::new() };
-    while let Some(join_result) = writers.join_next().await {
-        for (second, count) in join_result??.into_iter().enumerate() {
+    for writer in join_tasks(tasks).await? {
+        for (second, count) in writer.writes_per_second.into_iter().enumerate() {
             fill_result.writes_per_second.resize(fill_result.writes_per_second.len().max(second + 1), 0);
             fill_result.writes_per_second[second] += count;
             fill_result.objects += count;
@@ -112,29 +110,24 @@ async fn fill(account: &TestAccount, target_objects: u64, time_limit: Duration) 
     Ok(fill_result)
 }
 
-/// Writes objects in a loop. Returns the number of writes in each second.
-async fn write(
-    account: TestAccount,
-    next_number: Arc<AtomicU64>,
-    target_objects: u64,
-    (started_at, time_limit): (Instant, Duration),
-) -> anyhow::Result<Vec<u64>> {
-    let mut session = Session::new(account.target.clone(), PayloadSigning::Unsigned);
-    let mut per_second = Vec::new();
-    while clock::now() - started_at < time_limit {
-        let number = next_number.fetch_add(1, Ordering::Relaxed);
-        if number >= target_objects {
-            break;
-        }
+/// A connection that fills the cell.
+struct Writer {
+    session: Session,
+    bucket: String,
+    started_at: Instant,
+    writes_per_second: Vec<u64>,
+}
 
+impl Writer {
+    async fn write(&mut self, number: u64) -> anyhow::Result<()> {
         let (key, content) = object(number);
-        session.ensure_object(&account.bucket, &key, 1, content).await.require_ok(&format!("writing {key}"))?;
-        let second = (clock::now() - started_at).as_secs() as usize;
-        per_second.resize(per_second.len().max(second + 1), 0);
-        per_second[second] += 1;
-    }
+        self.session.ensure_object(&self.bucket, &key, 1, content).await.require_ok(&format!("writing {key}"))?;
 
-    Ok(per_second)
+        let second = (clock::now() - self.started_at).as_secs() as usize;
+        self.writes_per_second.resize(self.writes_per_second.len().max(second + 1), 0);
+        self.writes_per_second[second] += 1;
+        Ok(())
+    }
 }
 
 /// An odd number with irregular bits. It scatters the keys, as if they came from many clients.

@@ -10,21 +10,13 @@ use super::{
 };
 use crate::{
     clock,
-    driver::{LoadWorker as _, WindowStats},
+    driver::{LoadWorker as _, WindowStats, join_tasks, spawn_for_each},
     meter::CostMeter,
     report::ResourceCost,
 };
 use futures::future::LocalBoxFuture;
 use serde::Serialize;
-use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
-};
-use tokio::task::JoinSet;
+use std::{collections::BTreeMap, time::Duration};
 
 /// The result of one window.
 #[derive(Debug, Clone, Serialize)]
@@ -143,29 +135,22 @@ async fn delete_all(
     clients: usize,
     key_count: u64,
 ) -> anyhow::Result<WindowStats> {
-    let next_number = Arc::new(AtomicU64::new(0));
     let started_at = clock::now();
-    let mut tasks = JoinSet::new();
-    for _ in 0..clients {
-        let next_number = next_number.clone();
-        let mut client = Client::new(side, case, 0);
-        tasks.spawn(async move {
-            let mut sample = WindowStats::empty();
-            loop {
-                let number = next_number.fetch_add(1, Ordering::Relaxed);
-                if number >= key_count {
-                    return sample;
-                }
-                let started_at = clock::now();
-                let step_result = client.with_key_number(number).step().await;
-                sample.record(step_result, clock::now() - started_at);
-            }
-        });
-    }
+    let workers: Vec<(Client, WindowStats)> =
+        (0..clients).map(|_| (Client::new(side, case, 0), WindowStats::empty())).collect();
+
+    let tasks = spawn_for_each(workers, 0..key_count, |(client, sample), number| {
+        Box::pin(async move {
+            let sent_at = clock::now();
+            let result = client.with_key_number(number).step().await;
+            sample.record(result, clock::now() - sent_at);
+            anyhow::Ok(())
+        })
+    });
 
     let mut total = WindowStats::empty();
-    while let Some(sample) = tasks.join_next().await {
-        total.add(&sample?);
+    for (_, sample) in join_tasks(tasks).await? {
+        total.add(&sample);
     }
 
     total.seconds = (clock::now() - started_at).max(Duration::from_micros(1)).as_secs_f64();

@@ -4,6 +4,7 @@ use super::{
     client::Client,
     fill,
     keys::KeyTracker,
+    open_loop::StopOnDrop,
     recorder::{Recorder, RequestResult},
     results::{ClientStats, LoadReport, PhaseResult, TickResult},
     scheduler::{RequestQueue, ScheduleStats, Scheduler},
@@ -79,15 +80,6 @@ pub struct LoadEngine {
     tick: Duration,
     /// Connections for each source address, if [`LoadEngine::with_source_addresses`] was called.
     connections_per_source: Option<u32>,
-}
-
-/// Stops the scheduler thread when the run is cancelled.
-struct StopOnDrop(Arc<AtomicBool>);
-
-impl Drop for StopOnDrop {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
 }
 
 impl LoadEngine {
@@ -183,7 +175,7 @@ impl LoadEngine {
         mut on_tick: impl FnMut(&Progress<'_>),
     ) -> anyhow::Result<LoadReport> {
         let recorders: Vec<Arc<Recorder>> = self.workload.groups.iter().map(|_| Arc::default()).collect();
-        let queues: Vec<Arc<RequestQueue>> = self.tenants.iter().map(|_| Arc::new(RequestQueue::new())).collect();
+        let queues: Vec<Arc<RequestQueue>> = self.tenants.iter().map(|_| Arc::default()).collect();
         let mut clients = JoinSet::new();
         let mut connection_numbers = 0_u32..;
         for (tenant, queue) in self.tenants.iter().zip(&queues) {

@@ -6,35 +6,20 @@ use super::{
 };
 use crate::{
     client::{PayloadSigning, Session},
-    driver::join_tasks,
+    driver::{join_tasks, spawn_for_each},
     limits::FILL_CONNECTIONS,
 };
-use std::sync::{
-    Arc,
-    atomic::{AtomicU32, Ordering},
-};
-use tokio::task::JoinSet;
+use std::sync::Arc;
 
 /// Writes all keys of one account. Failed writes are retried, since nothing is measured yet.
 pub async fn fill(tenant: &Arc<Tenant>) -> anyhow::Result<()> {
-    let next_key = Arc::new(AtomicU32::new(0));
-    let mut writers = JoinSet::new();
-    for _ in 0..FILL_CONNECTIONS.min(tenant.keys.count()) {
-        let tenant = tenant.clone();
-        let next_key = next_key.clone();
-        writers.spawn(async move {
-            let mut session = Session::new(tenant.target.clone(), PayloadSigning::Unsigned);
-            loop {
-                let key = next_key.fetch_add(1, Ordering::Relaxed);
-                if key >= tenant.keys.count() {
-                    return anyhow::Ok(());
-                }
-                write(&tenant, &mut session, key).await?;
-            }
-        });
-    }
+    let key_count = tenant.keys.count();
+    let writers: Vec<(Arc<Tenant>, Session)> = (0..FILL_CONNECTIONS.min(key_count))
+        .map(|_| (tenant.clone(), Session::new(tenant.target.clone(), PayloadSigning::Unsigned)))
+        .collect();
 
-    join_tasks(writers).await.map(drop)
+    let tasks = spawn_for_each(writers, 0..key_count, |(tenant, session), key| Box::pin(write(tenant, session, key)));
+    join_tasks(tasks).await.map(drop)
 }
 
 async fn write(tenant: &Tenant, session: &mut Session, preferred_key: u32) -> anyhow::Result<()> {

@@ -12,6 +12,7 @@ mod client;
 mod engine;
 mod fill;
 mod keys;
+pub mod open_loop;
 mod progress;
 mod recorder;
 mod results;

@@ -1,24 +1,19 @@
-//! Puts requests into the accounts' queues at the times when they are due. The scheduler has its own thread, because
-//! tokio's timers are a millisecond late, and more under load.
+//! Generates the requests of a workload, and puts each into its account's queue when it is due.
 
 use super::{
     engine::LoadPhase,
+    open_loop::{Queue, pace},
     recorder::DueTime,
     workload::{AccountGroup, RequestKind},
 };
-use crate::limits::{QUEUE_MAX, SCHEDULER_SLEEP_MAX};
-use crate::{clock, latency::LatencyHistogram, machine};
-use parking_lot::Mutex;
+use crate::{clock, latency::LatencyHistogram};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use std::{
-    collections::{BinaryHeap, VecDeque},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
+    cmp::Reverse,
+    collections::BinaryHeap,
+    sync::{Arc, atomic::AtomicBool},
     time::{Duration, Instant},
 };
-use tokio::sync::Semaphore;
 
 /// A request that is due.
 #[derive(Debug, Clone, Copy)]
@@ -30,51 +25,7 @@ pub struct ScheduledRequest {
     pub random_bits: u64,
 }
 
-/// The requests of one account that wait for a connection.
-pub struct RequestQueue {
-    requests: Mutex<VecDeque<ScheduledRequest>>,
-    ready: Semaphore,
-    /// Connections that wait for requests.
-    idle_connections: AtomicU64,
-}
-
-impl RequestQueue {
-    pub fn new() -> Self {
-        Self { requests: Mutex::default(), ready: Semaphore::new(0), idle_connections: AtomicU64::new(0) }
-    }
-
-    /// The next request; `None` when the run is over and none is left.
-    pub async fn next(&self) -> Option<ScheduledRequest> {
-        self.idle_connections.fetch_add(1, Ordering::Relaxed);
-        let permit = self.ready.acquire().await;
-        self.idle_connections.fetch_sub(1, Ordering::Relaxed);
-        if let Ok(permit) = permit {
-            permit.forget();
-        }
-        // A closed queue still hands out its remaining requests.
-        self.requests.lock().pop_front()
-    }
-
-    fn push(&self, scheduled_request: ScheduledRequest) -> bool {
-        let mut queue = self.requests.lock();
-        if queue.len() >= QUEUE_MAX {
-            return false;
-        }
-        queue.push_back(scheduled_request);
-        drop(queue);
-        self.ready.add_permits(1);
-        true
-    }
-
-    fn close(&self) {
-        self.ready.close();
-    }
-
-    /// Removes and returns all waiting requests.
-    pub fn drain(&self) -> Vec<ScheduledRequest> {
-        self.requests.lock().drain(..).collect()
-    }
-}
+pub type RequestQueue = Queue<ScheduledRequest>;
 
 /// Statistics of the scheduler thread: how late it was, and how much load it offered.
 #[derive(Debug)]
@@ -89,13 +40,14 @@ pub struct ScheduleStats {
     pub overflowed: Vec<(DueTime, usize, RequestKind)>,
 }
 
+/// The group index and the queue of an account, and a request of that account.
+type Arrival = (usize, Arc<RequestQueue>, ScheduledRequest);
+
 /// One account's arrivals.
 struct ArrivalStream {
     group_index: usize,
     queue: Arc<RequestQueue>,
     rng: StdRng,
-    /// When the next request is due, counted from the beginning of the run; `None` after the last phase.
-    next_due_offset: Option<Duration>,
 }
 
 /// The schedule of a run.
@@ -103,6 +55,8 @@ pub struct Scheduler<'a> {
     groups: &'a [AccountGroup],
     phases: &'a [LoadPhase],
     streams: Vec<ArrivalStream>,
+    /// The next arrival of each stream, earliest first: its offset in the run, and the stream's index.
+    upcoming: BinaryHeap<(Reverse<Duration>, usize)>,
     tick: Duration,
 }
 
@@ -115,18 +69,18 @@ impl<'a> Scheduler<'a> {
         tick: Duration,
     ) -> Self {
         let mut streams = Vec::new();
+        let mut upcoming = BinaryHeap::new();
         for (number, (group, queue)) in accounts.enumerate() {
             let mut rng = StdRng::seed_from_u64(seed ^ (number as u64 + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15));
             let next = next_arrival(&groups[group], phases, Duration::ZERO, &mut rng);
-            streams.push(ArrivalStream { group_index: group, queue, rng, next_due_offset: next });
+            upcoming.extend(next.map(|offset| (Reverse(offset), number)));
+            streams.push(ArrivalStream { group_index: group, queue, rng });
         }
-        Self { groups, phases, streams, tick }
+        Self { groups, phases, streams, upcoming, tick }
     }
 
     /// Runs until the last phase is over, or `stop` is set.
     pub fn run(mut self, started_at: Instant, stop: &AtomicBool) -> ScheduleStats {
-        // Runs at a higher priority: this thread needs little CPU, and each delay here delays requests.
-        let _priority = machine::HighPriorityGuard::raise();
         let mut stats = ScheduleStats {
             lateness: LatencyHistogram::coarse(),
             waited_requests: 0,
@@ -134,52 +88,37 @@ impl<'a> Scheduler<'a> {
             overflowed: Vec::new(),
         };
 
-        // A min-heap of each account's next arrival, so that the earliest is handled first.
-        let mut heap: BinaryHeap<_> = self.upcoming().collect();
-        while let Some((std::cmp::Reverse(offset), number)) = heap.pop() {
-            let due_at = started_at + offset;
-            sleep_until(due_at, stop);
-            if stop.load(Ordering::Relaxed) {
-                break;
+        let schedule = std::iter::from_fn(|| self.next_request(started_at));
+        pace(schedule, stop, |due_at, (group, queue, request): Arrival| {
+            stats.offered[request.due_time.phase][group] += 1;
+            stats.waited_requests += u64::from(!queue.has_idle_connection());
+            stats.lateness.record(clock::now().saturating_duration_since(due_at));
+            if !queue.push(request) {
+                stats.overflowed.push((request.due_time, group, request.kind));
             }
-
-            self.enqueue(number, due_at, offset, &mut stats);
-            if let Some(next) = self.streams[number].next_due_offset {
-                heap.push((std::cmp::Reverse(next), number));
-            }
-        }
+        });
 
         self.streams.iter().for_each(|arrival_stream| arrival_stream.queue.close());
         stats
     }
 
-    fn upcoming(&self) -> impl Iterator<Item = (std::cmp::Reverse<Duration>, usize)> {
-        let next_due = |(number, arrival_stream): (usize, &ArrivalStream)| {
-            Some((std::cmp::Reverse(arrival_stream.next_due_offset?), number))
-        };
-        self.streams.iter().enumerate().filter_map(next_due)
-    }
-
-    fn enqueue(&mut self, number: usize, due_at: Instant, offset: Duration, stats: &mut ScheduleStats) {
+    /// Generates the earliest request of all accounts.
+    fn next_request(&mut self, started_at: Instant) -> Option<(Instant, Arrival)> {
+        let (Reverse(offset), number) = self.upcoming.pop()?;
         let arrival_stream = &mut self.streams[number];
         let group = &self.groups[arrival_stream.group_index];
         let phase = phase_at(self.phases, offset).map_or(0, |(phase, _)| phase);
-        let due_time = DueTime { phase, offset, tick: self.tick };
-        let scheduled_request = ScheduledRequest {
-            due_at,
-            due_time,
+        let request = ScheduledRequest {
+            due_at: started_at + offset,
+            due_time: DueTime { phase, offset, tick: self.tick },
             kind: random_kind(group, &mut arrival_stream.rng),
             random_bits: arrival_stream.rng.random(),
         };
 
-        stats.offered[phase][arrival_stream.group_index] += 1;
-        stats.waited_requests += u64::from(arrival_stream.queue.idle_connections.load(Ordering::Relaxed) == 0);
-        let lateness = clock::now().saturating_duration_since(due_at);
-        stats.lateness.record(lateness);
-        if !arrival_stream.queue.push(scheduled_request) {
-            stats.overflowed.push((due_time, arrival_stream.group_index, scheduled_request.kind));
+        if let Some(next) = next_arrival(group, self.phases, offset, &mut arrival_stream.rng) {
+            self.upcoming.push((Reverse(next), number));
         }
-        arrival_stream.next_due_offset = next_arrival(group, self.phases, offset, &mut arrival_stream.rng);
+        Some((request.due_at, (arrival_stream.group_index, arrival_stream.queue.clone(), request)))
     }
 }
 
@@ -221,17 +160,6 @@ fn random_kind(group: &AccountGroup, rng: &mut StdRng) -> RequestKind {
     group.operations.last().map_or(RequestKind::Get, |operation| operation.kind)
 }
 
-#[expect(clippy::disallowed_methods, reason = "this thread does nothing but wait for moments")]
-fn sleep_until(deadline: Instant, stop: &AtomicBool) {
-    loop {
-        let remaining = deadline.saturating_duration_since(clock::now());
-        if remaining.is_zero() || stop.load(Ordering::Relaxed) {
-            return;
-        }
-        std::thread::sleep(remaining.min(SCHEDULER_SLEEP_MAX));
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -266,7 +194,7 @@ mod tests {
     async fn requests_are_queued_when_due_and_queue_closes_after_run() {
         let mut workload = Workload::built_in("small").expect("the workload is built in");
         workload.groups[0].rate = 500.0;
-        let queue = Arc::new(RequestQueue::new());
+        let queue = Arc::new(RequestQueue::default());
         let started_at = clock::now();
         let scheduler_queue = queue.clone();
 

@@ -4,14 +4,15 @@
 use super::tenants::{READ_KEY, SMALL_OBJECT_BYTES, Tenant};
 use anyhow::Context as _;
 use bulkhead_loadtest::{
-    client::{Outcome, Session},
+    client::Outcome,
     clock,
     latency::LatencyHistogram,
+    load::open_loop::{Queue, StopOnDrop, pace},
 };
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
-    sync::Arc,
+    sync::{Arc, atomic::AtomicBool},
     time::{Duration, Instant},
 };
 use tokio::task::JoinSet;
@@ -32,22 +33,8 @@ pub enum Operation {
     Write,
 }
 
-/// The result of one request. Kept small, so that the load test's own allocations do not disturb the measurement.
-struct RequestResult {
-    operation: Operation,
-    latency: Duration,
-    is_rejected: bool,
-    error: Option<String>,
-}
-
-impl RequestResult {
-    /// Creates the result of a request that has just finished.
-    fn from_outcome<T>(operation: Operation, due_at: Instant, outcome: Outcome<T>) -> Self {
-        let latency = clock::now() - due_at;
-        let is_rejected = matches!(&outcome, Outcome::Rejected(rejection) if rejection.status == 503);
-        Self { operation, latency, is_rejected, error: outcome.into_result().err() }
-    }
-}
+/// The due requests of one account: the time at which each was due, and its number.
+type RequestQueue = Queue<(Instant, u32)>;
 
 impl QuietStats {
     pub fn new() -> Self {
@@ -75,11 +62,11 @@ impl QuietStats {
         sum
     }
 
-    fn record_result(&mut self, result: RequestResult) {
+    fn record_outcome(&mut self, operation: Operation, latency: Duration, outcome: Outcome<()>) {
         // Record the latency of failed requests too, so that failures cannot improve the percentiles.
-        self.record(result.operation, result.latency);
-        self.rejected_count += u64::from(result.is_rejected);
-        if let Some(error) = result.error {
+        self.record(operation, latency);
+        self.rejected_count += u64::from(matches!(&outcome, Outcome::Rejected(rejection) if rejection.status == 503));
+        if let Err(error) = outcome.into_result() {
             *self.errors.entry(error).or_default() += 1;
         }
     }
@@ -118,57 +105,67 @@ impl QuietStats {
 /// # Errors
 /// Fails if a client panics.
 pub async fn measure(tenants: &[Tenant], rate: u32, window: Duration) -> anyhow::Result<QuietStats> {
-    let end = clock::now() + window;
+    let tenants = tenants.to_vec();
     let interval = Duration::from_secs(1) / rate.max(1);
-    let mut tasks = JoinSet::new();
-    for (index, tenant) in tenants.iter().enumerate() {
-        // The accounts start at different moments.
-        let first_due_at =
-            clock::now() + interval * u32::try_from(index).unwrap_or(0) / u32::try_from(tenants.len()).unwrap_or(1);
-        tasks.spawn(run_account(tenant.clone(), first_due_at, interval, end));
-    }
+    let stats = Arc::new(Mutex::new(QuietStats::new()));
+    let stop = StopOnDrop(Arc::default());
 
-    let mut stats = QuietStats::new();
-    while let Some(result) = tasks.join_next().await {
-        stats.add(&result.context("a quiet account broke")?);
+    let scheduler = tokio::task::spawn_blocking({
+        let stats = stats.clone();
+        let stop = stop.0.clone();
+        move || schedule_requests(&tenants, interval, window, &stats, &stop)
+    });
+
+    let mut connections = scheduler.await?;
+    while let Some(result) = connections.join_next().await {
+        result.context("a quiet account broke")?;
     }
-    Ok(stats)
+    Ok(stats.lock().clone())
 }
 
-/// Runs one quiet account, sending each request when it is due.
-async fn run_account(tenant: Tenant, first_due_at: Instant, interval: Duration, end: Instant) -> QuietStats {
-    let mut stats = QuietStats::new();
-    let mut due_at = first_due_at;
-    let mut request_number = 0_u64;
-    let idle_sessions: Arc<Mutex<Vec<Session>>> = Arc::default();
-    let mut tasks = JoinSet::new();
+/// Queues one request per `interval` for each account, and returns the tasks of the connections. An account opens
+/// another connection whenever all of its connections are busy.
+fn schedule_requests(
+    tenants: &[Tenant],
+    interval: Duration,
+    window: Duration,
+    stats: &Arc<Mutex<QuietStats>>,
+    stop: &AtomicBool,
+) -> JoinSet<()> {
+    let started_at = clock::now();
+    let queues: Vec<Arc<RequestQueue>> = tenants.iter().map(|_| Arc::default()).collect();
 
-    while due_at < end {
-        tokio::time::sleep_until(due_at.into()).await;
-        let tenant = tenant.clone();
-        let idle_sessions = Arc::clone(&idle_sessions);
-        let request_due_at = due_at;
-        let operation = if request_number % 2 == 1 { Operation::Read } else { Operation::Write };
+    // The accounts' requests are spread evenly over each interval.
+    let account_count = u32::try_from(tenants.len()).unwrap_or(u32::MAX);
+    let schedule = (0..u32::MAX)
+        .map_while(|index| Some((started_at + (interval * index).checked_div(account_count)?, index)))
+        .take_while(|(due_at, _)| *due_at < started_at + window);
 
-        tasks.spawn(async move {
-            let mut session = idle_sessions.lock().pop().unwrap_or_else(|| tenant.session());
-            let outcome = match operation {
-                Operation::Read => tenant.get(&mut session, READ_KEY).await,
-                Operation::Write => {
-                    tenant.put(&mut session, &format!("quiet/{}", request_number % 8), SMALL_OBJECT_BYTES).await
-                }
-            };
+    let mut connections = JoinSet::new();
+    pace(schedule, stop, |due_at, index: u32| {
+        let account = (index % account_count) as usize;
+        let queue = &queues[account];
+        if !queue.has_idle_connection() {
+            connections.spawn(run_connection(tenants[account].clone(), queue.clone(), stats.clone()));
+        }
+        queue.push((due_at, index / account_count));
+    });
 
-            idle_sessions.lock().push(session);
-            RequestResult::from_outcome(operation, request_due_at, outcome)
-        });
+    queues.iter().for_each(|queue| queue.close());
+    connections
+}
 
-        due_at += interval;
-        request_number += 1;
+/// Sends requests from an account's queue until the run is over. The account alternately writes and reads.
+async fn run_connection(tenant: Tenant, queue: Arc<RequestQueue>, stats: Arc<Mutex<QuietStats>>) {
+    let mut session = tenant.session();
+    while let Some((due_at, number)) = queue.next().await {
+        let operation = if number % 2 == 1 { Operation::Read } else { Operation::Write };
+        let outcome = match operation {
+            Operation::Read => tenant.get(&mut session, READ_KEY).await,
+            Operation::Write => tenant.put(&mut session, &format!("quiet/{}", number % 8), SMALL_OBJECT_BYTES).await,
+        };
+
+        let latency = clock::now() - due_at;
+        stats.lock().record_outcome(operation, latency, outcome);
     }
-
-    while let Some(result) = tasks.join_next().await {
-        stats.record_result(result.expect("a request does not panic and is not aborted"));
-    }
-    stats
 }

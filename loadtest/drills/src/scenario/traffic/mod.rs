@@ -18,6 +18,7 @@ use bulkhead_loadtest::{
         ListQuery, Outcome, PayloadSigning, PutRequest, Rejection, ResponseError, S3Target, Session, WriteCondition,
     },
     clock,
+    driver::{LoadWorker, run_worker},
     limits::{UNKNOWN_WRITES_PER_KEY_MAX, VIOLATIONS_MAX},
     workload::ObjectContent,
 };
@@ -122,7 +123,11 @@ impl TrafficClients {
                 rng: StdRng::seed_from_u64(seed ^ (number as u64) << 32),
                 shared: shared.clone(),
             };
-            tasks.spawn(client.run());
+            let shared = shared.clone();
+            tasks.spawn(async move {
+                let is_stopped = |_| shared.stop.load(Ordering::Relaxed);
+                run_worker(client, None, is_stopped, |_| ()).await;
+            });
         }
 
         Self { acks, latencies, errors: shared.errors.clone(), shared, tasks }
@@ -279,32 +284,33 @@ struct Client {
     shared: Arc<Shared>,
 }
 
-impl Client {
-    async fn run(mut self) {
+impl LoadWorker<()> for Client {
+    async fn step(&mut self) {
         let shared = self.shared.clone();
-        while !shared.stop.load(Ordering::Relaxed) {
-            let guard = shared.pause_lock.read().await;
-            let step_result = self.step().await;
-            drop(guard);
-            match step_result {
-                Ok(true) if shared.sizes == SizeDistribution::Paced => tokio::time::sleep(CLIENT_PAUSE).await,
-                Ok(true) => {}
-                Ok(false) => {
-                    shared.latencies.record_failure();
-                    tokio::time::sleep(ERROR_BACKOFF).await;
-                }
-                Err(violation) => {
-                    let mut violations = shared.violations.lock();
-                    if violations.len() < VIOLATIONS_MAX {
-                        violations.push(violation);
-                    }
+        let guard = shared.pause_lock.read().await;
+        let step_result = self.random_operation().await;
+        drop(guard);
+
+        match step_result {
+            Ok(true) if shared.sizes == SizeDistribution::Paced => tokio::time::sleep(CLIENT_PAUSE).await,
+            Ok(true) => {}
+            Ok(false) => {
+                shared.latencies.record_failure();
+                tokio::time::sleep(ERROR_BACKOFF).await;
+            }
+            Err(violation) => {
+                let mut violations = shared.violations.lock();
+                if violations.len() < VIOLATIONS_MAX {
+                    violations.push(violation);
                 }
             }
         }
     }
+}
 
+impl Client {
     /// Performs one random operation. Returns `false` if the service could not serve it.
-    async fn step(&mut self) -> Result<bool, String> {
+    async fn random_operation(&mut self) -> Result<bool, String> {
         let key = format!("{}{:03}", prefix(self.number), self.rng.random_range(0..KEYS_PER_CLIENT));
         let has_too_many_pending_writes = self.ledger().pending_write_count(&key) >= UNKNOWN_WRITES_PER_KEY_MAX;
         let operation = match self.rng.random_range(0..100) {

@@ -1,0 +1,105 @@
+//! The pacing and queueing that all open-loop loads share. Requests are paced by a dedicated thread, because tokio's
+//! timers are a millisecond late, and more under load.
+
+use crate::{
+    clock,
+    limits::{QUEUE_MAX, SCHEDULER_SLEEP_MAX},
+    machine,
+};
+use parking_lot::Mutex;
+use std::{
+    collections::VecDeque,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Instant,
+};
+use tokio::sync::Semaphore;
+
+/// Passes each request to `on_due` at its due time, until none is left or `stop` is set. `schedule` must be ordered by
+/// time. This function blocks its thread.
+pub fn pace<R>(schedule: impl Iterator<Item = (Instant, R)>, stop: &AtomicBool, mut on_due: impl FnMut(Instant, R)) {
+    // Runs at a higher priority: this thread needs little CPU, and each delay here delays requests.
+    let _priority = machine::HighPriorityGuard::raise();
+    for (due_at, request) in schedule {
+        sleep_until(due_at, stop);
+        if stop.load(Ordering::Relaxed) {
+            return;
+        }
+        on_due(due_at, request);
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "this thread only waits until requests are due")]
+fn sleep_until(deadline: Instant, stop: &AtomicBool) {
+    loop {
+        let remaining = deadline.saturating_duration_since(clock::now());
+        if remaining.is_zero() || stop.load(Ordering::Relaxed) {
+            return;
+        }
+        std::thread::sleep(remaining.min(SCHEDULER_SLEEP_MAX));
+    }
+}
+
+/// Holds the `stop` flag of [`pace`], and sets it when the run is cancelled.
+pub struct StopOnDrop(pub Arc<AtomicBool>);
+
+impl Drop for StopOnDrop {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// The requests of one account that wait for a connection.
+pub struct Queue<R> {
+    requests: Mutex<VecDeque<R>>,
+    ready: Semaphore,
+    /// Connections that wait for requests.
+    idle_connections: AtomicU64,
+}
+
+impl<R> Default for Queue<R> {
+    fn default() -> Self {
+        Self { requests: Mutex::default(), ready: Semaphore::new(0), idle_connections: AtomicU64::new(0) }
+    }
+}
+
+impl<R> Queue<R> {
+    /// The next request; `None` when the run is over and none is left.
+    pub async fn next(&self) -> Option<R> {
+        self.idle_connections.fetch_add(1, Ordering::Relaxed);
+        let permit = self.ready.acquire().await;
+        self.idle_connections.fetch_sub(1, Ordering::Relaxed);
+        if let Ok(permit) = permit {
+            permit.forget();
+        }
+        // A closed queue still hands out its remaining requests.
+        self.requests.lock().pop_front()
+    }
+
+    pub fn has_idle_connection(&self) -> bool {
+        self.idle_connections.load(Ordering::Relaxed) > 0
+    }
+
+    /// Adds a request. Returns `false` if the queue is full.
+    pub fn push(&self, request: R) -> bool {
+        let mut queue = self.requests.lock();
+        if queue.len() >= QUEUE_MAX {
+            return false;
+        }
+        queue.push_back(request);
+        drop(queue);
+        self.ready.add_permits(1);
+        true
+    }
+
+    pub fn close(&self) {
+        self.ready.close();
+    }
+
+    /// Removes and returns all waiting requests.
+    pub fn drain(&self) -> Vec<R> {
+        self.requests.lock().drain(..).collect()
+    }
+}
