@@ -8,7 +8,7 @@
 #[path = "../../crates/raft-store/tests/group/cluster.rs"]
 mod cluster;
 
-use cluster::{Cluster, deadline, now, put};
+use cluster::{Cluster, deadline, now, put_command};
 use std::time::Duration;
 
 const PROPOSERS: usize = 64;
@@ -17,7 +17,7 @@ const RUN_TIME: Duration = Duration::from_secs(10);
 
 #[tokio::main]
 async fn main() {
-    let cluster = Cluster::formed(64 << 20).await;
+    let cluster = Cluster::start_formed(64 << 20).await;
     let leader = cluster.leader().await;
     let replica = &cluster.node(leader.0).replica;
     let value = "x".repeat(COMMAND_BYTES);
@@ -30,7 +30,7 @@ async fn main() {
             let mut latencies = Vec::new();
             while started_at.elapsed() < RUN_TIME {
                 let proposed_at = now();
-                let command = put(&format!("{proposer}-{}", latencies.len() % 1000), value);
+                let command = put_command(&format!("{proposer}-{}", latencies.len() % 1000), value);
                 replica.propose(command, deadline()).await.expect("proposed");
                 latencies.push(proposed_at.elapsed());
             }

@@ -6,7 +6,7 @@ use crate::{
     limits::{INLINE_BYTES_MAX, SAMPLE_PIECES_MAX},
     pipeline::{batches, process_in_order},
 };
-use bulkhead_pieces::{FingerprintKey, cut, is_zeros};
+use bulkhead_pieces::{FingerprintKey, is_zeros, split_into_pieces};
 use bulkhead_s3_client::responses::ListingEntry as ResponseEntry;
 use http::Method;
 use parking_lot::Mutex;

@@ -15,10 +15,10 @@ macro_rules! actions {
         implemented {
             // action                         on         executed by
             sts GetCallerIdentity:            Caller  => roles::get_caller_identity;
-            sts AssumeRole:                   Trust   => roles::assume;
+            sts AssumeRole:                   RoleToAssume => roles::assume;
             sts GetSessionToken:              Caller  => roles::session;
             sts GetFederationToken:           FederatedUser => federation::get_federation_token;
-            sts AssumeRoleWithWebIdentity:    Trust   => federation::assume_role_with_web_identity;
+            sts AssumeRoleWithWebIdentity:    RoleToAssume => federation::assume_role_with_web_identity;
             sts ListRolesForWebIdentity:      Caller  => federation::list_roles;
             sts GetSignInSession:             SignIn  => sessions::sign_in;
             sts GetShareCredentials:          SharedObject => sessions::share;

@@ -135,7 +135,7 @@ impl Drop for RequestContext {
                     outcome,
                     fault = self.outcome.fault.map(|fault| fault.s3_status_and_code().1),
                     reason = self.outcome.fault.and_then(RouterError::reason).map(Reason::name),
-                    tries = self.attempts,
+                    tries = self.attempt_count,
                     bytes_in = self.buffered_bytes + self.streamed_body.as_ref().map_or(0, |source| source.bytes_sent()),
                     bytes_out = self.outcome.bytes,
                     answered_us = self.outcome.time_to_headers.as_micros() as u64,

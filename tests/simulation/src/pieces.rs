@@ -1,7 +1,7 @@
 //! Generates small object bodies that have deduplication pieces (content-defined chunks) in common.
 
 use crate::{entropy::splitmix64, recorder::generate_content};
-use bulkhead_pieces::{PIECE_BYTES_MIN, cut};
+use bulkhead_pieces::{PIECE_BYTES_MIN, split_into_pieces};
 use bytes::Bytes;
 use std::sync::LazyLock;
 

@@ -8,8 +8,8 @@ use crate::{
     pipeline::process_in_order,
 };
 use bulkhead_pieces::{
-    cut,
     delta::{self, DeltaWriter},
+    split_into_pieces,
 };
 use bulkhead_s3_client::responses::ListingEntry as ResponseEntry;
 use bytes::Bytes;

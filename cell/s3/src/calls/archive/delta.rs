@@ -53,7 +53,7 @@ pub fn decoded_object_body(
         return Err(Error::new(Code::InvalidRequest, message));
     }
 
-    let Body { stream: input, declared_digests: mut declared_digests, .. } = cx.take_object_body(declaration)?;
+    let Body { stream: input, mut declared_digests, .. } = cx.take_object_body(declaration)?;
     let decoder = Decoder {
         cell: cx.cell().clone(),
         caller,
