@@ -68,8 +68,12 @@ async fn readmit(State(admin): State<AdminState>) -> Result<StatusCode, AdminErr
 async fn get_expelled_index(State(admin): State<AdminState>) -> Result<Json<ExpelledIndex>, AdminError> {
     let local_view = admin.index.with_expelled_state().await?.local_view();
     let last_change = local_view.last_command_time()?;
-    let accounts = admin.query_view(local_view, |view| inventory::account_ids(view.reader())).await?;
-    Ok(Json(ExpelledIndex { accounts, last_changed_at: last_change }))
+    let (accounts, copies) = admin
+        .query_view(local_view, |view| {
+            Ok((inventory::account_ids(view.reader())?, inventory::copied_account_ids(view.reader())?))
+        })
+        .await?;
+    Ok(Json(ExpelledIndex { accounts, copies, last_changed_at: last_change }))
 }
 
 async fn get_expelled_key(State(admin): State<AdminState>) -> Json<PublicKey> {

@@ -49,6 +49,18 @@ pub fn account_ids(view: &dyn StateReader) -> Result<Vec<AccountId>, StoreError>
     Ok(ids)
 }
 
+/// The ids of the accounts of which the cell holds a copy, such as a standby, in ascending order.
+pub fn copied_account_ids(view: &dyn StateReader) -> Result<Vec<AccountId>, StoreError> {
+    let mut ids = Vec::new();
+    super::recovery::for_each_move_state(view, |account, move_state| {
+        if matches!(move_state.presence, AccountPresence::Copy { .. }) {
+            ids.push(account);
+        }
+        Ok(true)
+    })?;
+    Ok(ids)
+}
+
 /// Collects the keys, limits and settings of an account. Unlike [`accounts`], this also works for a copy of an account.
 pub fn describe_account(
     view: &dyn StateReader,

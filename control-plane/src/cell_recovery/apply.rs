@@ -6,7 +6,7 @@ use crate::directory::{
     change_set::{ApplyResult, ChangeSet},
     command::CommandResult,
     keys, read,
-    record::deleted_or_lost::LastCheckpoint,
+    record::{deleted_or_lost::LastCheckpoint, expelled::ExpelledWriteRecovery},
 };
 
 pub fn record_checkpoint(
@@ -23,7 +23,10 @@ pub fn record_expelled_writes(
     changes: &mut ChangeSet<'_>,
     RecordExpelledWrites { cell, node, record }: RecordExpelledWrites,
 ) -> ApplyResult {
-    if read::has_unsaved_writes(changes.view, &cell, node)? {
+    let stored = read::expelled_node(changes.view, &cell, node)?;
+    if stored.is_some_and(|stored| {
+        stored.loss_count == record.loss_count && stored.write_recovery != ExpelledWriteRecovery::Saved
+    }) {
         changes.put(keys::META, keys::expelled_node(&cell, node), &record);
     }
     Ok(CommandResult::Ok)

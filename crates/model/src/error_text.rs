@@ -65,7 +65,7 @@ impl From<TransferErrorCode> for u8 {
 /// The prefix of the error recorded for an account's copy that is kept until an operator decides what to do with it.
 pub const DECISION_NEEDED_PREFIX: &str = "a decision is needed";
 /// Part of the recorded reason for keeping the copy in a cell that lost the account in a failover. It appears once all
-/// writes that had not reached the standby have been attempted, and some have failed.
+/// writes that had not reached the standby have been attempted, and only permanent failures remain.
 pub const CANNOT_BE_COPIED: &str = "cannot be copied";
 
 /// Whether the reason in a copy's record asks for an operator's decision.
@@ -75,7 +75,7 @@ pub fn needs_decision(reason: &str) -> bool {
 
 /// Whether the reason in a copy's record reports that the remaining unsent writes cannot be copied.
 pub fn has_uncopyable_writes(reason: &str) -> bool {
-    reason.contains(CANNOT_BE_COPIED)
+    reason.split_once("; the first is ").is_some_and(|(summary, _)| summary.ends_with(CANNOT_BE_COPIED))
 }
 
 /// The prefix of the text of a [`StepKind::Blocked`] step.

@@ -11,7 +11,7 @@ use crate::{
     limits::{CALL_TIMEOUT, CONCURRENT_UNSENT_COPIES},
     transfer,
 };
-use bulkhead_model::{AccountId, Timestamp};
+use bulkhead_model::{AccountId, Timestamp, error_text::CANNOT_BE_COPIED, text};
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
@@ -25,8 +25,10 @@ pub const EXPELLED_KEY_PATH: &str = "/admin/v1/recovery/expelled/public-key";
 /// A summary of the index of a node that a recovery has removed from its cell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExpelledIndex {
-    /// The accounts that were served or fenced.
+    /// The accounts that the cell owned, including those that it had fenced for a move.
     pub accounts: Vec<AccountId>,
+    /// The accounts of which the cell held a copy, such as a standby.
+    pub copies: Vec<AccountId>,
     #[serde(rename = "last_change")]
     pub last_changed_at: Timestamp,
 }
@@ -116,6 +118,37 @@ pub struct UnsentCandidate {
     pub summary: Bytes,
 }
 
+/// A summary of the unsent writes that could not be copied.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyFailures {
+    pub count: u64,
+    /// The first transient error, or the first error if all are permanent.
+    #[serde(rename = "first")]
+    pub first_error: String,
+    /// Whether a retry would copy none of the writes. Older builds do not report this.
+    #[serde(default)]
+    pub is_permanent: bool,
+}
+
+impl CopyFailures {
+    fn for_write(name: &str, failure: &TransferFailure) -> Self {
+        let is_permanent = matches!(failure, TransferFailure::Permanent(_));
+        Self { count: 1, first_error: format!("{name}: {failure}"), is_permanent }
+    }
+
+    #[must_use]
+    pub fn combine(self, later: Self) -> Self {
+        let count = self.count.saturating_add(later.count);
+        Self { count, ..if self.is_permanent && !later.is_permanent { later } else { self } }
+    }
+
+    /// Describes the failures to an operator, who may abandon the writes only if they [`CANNOT_BE_COPIED`].
+    pub fn describe(&self, noun: &str) -> String {
+        let outcome = if self.is_permanent { CANNOT_BE_COPIED } else { "could not be copied yet" };
+        format!("{} {outcome}; the first is {}", text::format_count(self.count, noun), self.first_error)
+    }
+}
+
 /// One search for the unsent writes of an account that the deposed cell no longer serves.
 pub struct UnsentWriteSearch<'l> {
     pub deposed_cell: &'l CellClient,
@@ -171,21 +204,16 @@ impl UnsentWriteSearch<'_> {
         Ok(missing)
     }
 
-    /// Copies the next page of versions that only the deposed cell has. If any could not be copied, returns their
-    /// number and the first error.
+    /// Copies the next page of versions that only the deposed cell has, and returns the failures, if any.
     ///
     /// # Errors
     /// If a cell does not respond.
-    pub async fn copy_page(mut self, throttle: &Throttle) -> Result<Option<(u64, String)>, TransferFailure> {
+    pub async fn copy_page(mut self, throttle: &Throttle) -> Result<Option<CopyFailures>, TransferFailure> {
         let missing = self.next_missing().await?.unwrap_or_default();
-        let mut failures = None;
         let clients = (self.deposed_cell, self.serving_cell);
         let copies: Vec<_> = missing.into_iter().map(|candidate| copy(clients, candidate, throttle).boxed()).collect();
         let outcomes: Vec<_> = stream::iter(copies).buffered(CONCURRENT_UNSENT_COPIES).collect().await;
-        for reason in outcomes.into_iter().filter_map(Result::err) {
-            failures.get_or_insert((0, reason)).0 += 1;
-        }
-        Ok(failures)
+        Ok(outcomes.into_iter().filter_map(Result::err).reduce(CopyFailures::combine))
     }
 }
 
@@ -193,7 +221,7 @@ async fn copy(
     (deposed, serving): (&CellClient, &CellClient),
     candidate: UnsentCandidate,
     throttle: &Throttle,
-) -> Result<(), String> {
+) -> Result<(), CopyFailures> {
     let deposed = deposed.fork();
     let serving = serving.fork();
     let UnsentCandidate { name, summary, .. } = candidate;
@@ -217,5 +245,24 @@ async fn copy(
         transfer::complete_import_from(receipt, (Some(&deposed.cell), &serving), throttle, read).await
     };
 
-    attempt.await.map(drop).map_err(|failure| format!("{name}: {failure}"))
+    attempt.await.map(drop).map_err(|error| CopyFailures::for_write(&name, &error.failure))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bulkhead_model::error_text::has_uncopyable_writes;
+
+    #[test]
+    fn writes_are_uncopyable_only_if_every_failure_is_permanent() {
+        let permanent = || CopyFailures::for_write("data/a", &TransferFailure::Permanent("damaged".into()));
+        let transient = || CopyFailures::for_write("data/cannot be copied", &TransferFailure::Transient("busy".into()));
+        assert!(has_uncopyable_writes(&permanent().combine(permanent()).describe("write")));
+
+        for failures in [permanent().combine(transient()), transient().combine(permanent())] {
+            let description = failures.describe("write");
+            assert_eq!(description, "2 writes could not be copied yet; the first is data/cannot be copied: busy");
+            assert!(!has_uncopyable_writes(&description));
+        }
+    }
 }

@@ -1,5 +1,6 @@
 """Nodes that a recovery of their cell has expelled start again with their index."""
 
+import shutil
 from pathlib import Path
 
 import pytest
@@ -78,12 +79,81 @@ def test_expelled_node_is_kept_while_a_write_lacks_its_body(fleet, account):
 
     fleet.run("node", "start", "--wait=0", "c1-1")
 
-    wait("the report", lambda: "1 write cannot be copied; the first is data/large0" in health(fleet))
+    wait("the report", lambda: "1 write could not be copied yet; the first is data/large0" in health(fleet))
     assert unsent_keys(fleet, account) == ["small0"]
     assert "expelled node c1-1" in fleet.run("account", "unsent", account.id).stdout
     assert "have not been saved" in fleet.fails("node", "replace", "c1-1", "--lost")
 
     fleet.run("node", "start", "--wait=0", "c1-2")
+
+    wait("the saved writes", lambda: health(fleet).count("its writes have been saved") == 2)
+    assert merge(fleet, account) == {}
+    account.assert_holds("data", lost)
+
+
+@one_cell
+def test_expelled_node_is_kept_while_its_index_disk_is_unmounted(fleet, account):
+    account.bucket("data")
+    stop_third_node(fleet, "c1")
+    lost = account.fill("data", 1, size=100)
+    fleet.run("node", "kill", "c1-1", "c1-2")
+    recover_from_third_node(fleet, "c1")
+    disks = Path(fleet.data, "cells", "c1", "1")
+    index = next(path for path in disks.rglob("index") if path.is_dir())
+    unmounted = index.rename(Path(fleet.dir, "unmounted"))
+
+    fleet.run("node", "start", "--wait=0", "c1-1")
+
+    wait("the advice", lambda: "has started without its index" in health(fleet))
+    assert "mount it" in fleet.fails("node", "replace", "c1-1")
+    assert "mount it" in fleet.fails("cell", "retire", "c1", "--yes")
+
+    fleet.run("node", "kill", "c1-1")
+    shutil.rmtree(index)
+    unmounted.rename(index)
+    start_expelled_nodes(fleet, "c1")
+    wait("the saved writes", lambda: health(fleet).count("its writes have been saved") == 2)
+    assert merge(fleet, account) == {}
+    account.assert_holds("data", lost)
+
+
+def test_writes_are_saved_again_if_a_failover_loses_them(fleet):
+    account = fleet.account("a")
+    account.bucket("data")
+    fleet.standby(account)
+    fleet.caught_up()
+    home = account.cell()
+    fleet.nodes("kill", "c3")
+    stop_third_node(fleet, home)
+    lost = account.fill("data", 1, size=100)
+    fleet.run("node", "kill", f"{home}-1", f"{home}-2")
+    recover_from_third_node(fleet, home)
+    start_expelled_nodes(fleet, home)
+    wait("the saved writes", lambda: health(fleet).count("its writes have been saved") == 2)
+
+    fleet.run("node", "kill", f"{home}-3")
+    fleet.nodes("start", "c3")
+    wait("the failover", lambda: fleet.run("account", "failover", account.id, "--force", "--yes"))
+
+    wait("the second search", lambda: unsent_keys(fleet, account) == sorted(lost))
+    assert merge(fleet, account) == {}
+    account.assert_holds("data", lost)
+
+
+def test_standby_copy_on_expelled_nodes_is_searched_after_a_failover(fleet):
+    account = fleet.account("a")
+    account.bucket("data")
+    fleet.standby(account)
+    fleet.caught_up()
+    stop_third_node(fleet, "c3")
+    lost = account.fill("data", 1, size=100)
+    fleet.caught_up()
+    fleet.nodes("kill", account.cell())
+    fleet.run("node", "kill", "c3-1", "c3-2")
+    recover_from_third_node(fleet, "c3")
+    wait("the failover", lambda: fleet.run("account", "failover", account.id, "--force", "--yes"))
+
+    start_expelled_nodes(fleet, "c3")
 
     wait("the saved writes", lambda: health(fleet).count("its writes have been saved") == 2)
     assert merge(fleet, account) == {}

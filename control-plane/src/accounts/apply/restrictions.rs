@@ -6,6 +6,7 @@
 //! (added) at a certain time, and may be *lifted* (removed) later.
 
 use super::{
+    expelled_nodes,
     revoked_tokens::{self, TokenMarker, initial_token_marker},
     settings,
 };
@@ -62,6 +63,7 @@ pub fn merge(changes: &mut ChangeSet<'_>, command: MergeRestrictions) -> ApplyRe
     }
 
     if merged != stored {
+        expelled_nodes::search_again_after_loss(changes, command.account, &merged.newer_than(&stored))?;
         changes.put(keys::META, keys::restrictions(command.account), &StoredRestrictions(merged));
     }
     Ok(CommandResult::Ok)

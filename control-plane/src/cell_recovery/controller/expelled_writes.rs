@@ -2,10 +2,10 @@
 //! copied to their account's current cell as *unsent writes*, which an operator can review and merge.
 //!
 //! Each node is searched separately, because any of them may have the newest log. An account whose writes were saved is
-//! not searched again, since that would restore data that its tenant has deleted in the meantime.
+//! searched again only if it loses changes, because a search restores data that its tenant has deleted in the meantime.
 
 use crate::{
-    accounts::plan::restrictions,
+    accounts::plan::{lost_changes, restrictions},
     cell_recovery::{command::RecordExpelledWrites, plan::expelled},
     context::{
         Context,
@@ -13,10 +13,7 @@ use crate::{
     },
     directory::{
         DirectoryError, read,
-        record::{
-            Cell,
-            expelled::{ExpelledNode, ExpelledWriteRecovery},
-        },
+        record::expelled::{ExpelledNode, ExpelledWriteRecovery},
         rules::cell,
     },
     limits::standbys::{STALL_REASON_CHARS_MAX, UNSAVED_ACCOUNTS_MAX, UNSENT_COPY_RETRY_PAUSE},
@@ -24,9 +21,9 @@ use crate::{
 };
 use anyhow::{Context as _, bail, ensure};
 use bulkhead_api::CellNode;
-use bulkhead_model::{AccountId, CellId, Timestamp, api::cell::NodeStatus, restrictions::Restriction, text};
+use bulkhead_model::{AccountId, CellId, Timestamp, api::cell::NodeStatus, restrictions::Restriction};
 use bulkhead_transfer::{
-    CellClient,
+    AccountPresence, CellClient,
     unsent_writes::{CandidatePage, ExpelledIndex, SearchCursor, UnsentWriteCall, UnsentWriteSearch},
 };
 use futures::FutureExt as _;
@@ -46,10 +43,7 @@ impl PerCellController for ExpelledWritesSaver {
             let has_returned = |node: &&CellNode| report.status_of(node.node).is_some_and(NodeStatus::is_expelled);
             let returned_nodes: Vec<_> = record.nodes.iter().filter(has_returned).cloned().collect();
             if !returned_nodes.is_empty() {
-                round.push((
-                    id.clone(),
-                    save_nodes(cx.clone(), id.clone(), Cell::clone(record), returned_nodes).boxed(),
-                ));
+                round.push((id.clone(), save_nodes(cx.clone(), id.clone(), returned_nodes).boxed()));
             }
         }
 
@@ -57,21 +51,23 @@ impl PerCellController for ExpelledWritesSaver {
     }
 }
 
-async fn save_nodes(cx: Context, id: CellId, cell: Cell, returned_nodes: Vec<CellNode>) -> Result<(), DirectoryError> {
+async fn save_nodes(cx: Context, id: CellId, returned_nodes: Vec<CellNode>) -> Result<(), DirectoryError> {
     let mut has_failed = false;
     for node in &returned_nodes {
-        let recorded_state = read::expelled_write_recovery(&cx.directory.linearizable_view().await?, &id, node.node)?;
-        let accounts = match &recorded_state {
-            None | Some(ExpelledWriteRecovery::Saved) => continue,
-            Some(ExpelledWriteRecovery::Pending) => None,
-            Some(ExpelledWriteRecovery::Failed { accounts, .. }) => accounts.clone(),
+        let Some(stored) = read::expelled_node(&cx.directory.linearizable_view().await?, &id, node.node)? else {
+            continue;
+        };
+        let accounts = match &stored.write_recovery {
+            ExpelledWriteRecovery::Saved => continue,
+            ExpelledWriteRecovery::Pending => None,
+            ExpelledWriteRecovery::Failed { accounts, .. } => accounts.clone(),
         };
 
         let writes = save_node(&cx, &id, node, accounts).boxed().await;
         has_failed |= writes != ExpelledWriteRecovery::Saved;
-        if recorded_state.as_ref() != Some(&writes) {
+        if stored.write_recovery != writes {
             tracing::info!(cell = %id, node = %node.node, ?writes, "searched an expelled node for writes");
-            let record = ExpelledNode { cell_created: cell.created, write_recovery: writes };
+            let record = ExpelledNode { write_recovery: writes, ..stored };
             cx.directory.propose(RecordExpelledWrites { cell: id.clone(), node: node.node, record }).await?;
         }
     }
@@ -97,8 +93,10 @@ async fn save_node(
 
     let mut unsaved_accounts = Vec::new();
     let mut first_error = None;
-    for account in accounts.unwrap_or(index.accounts) {
-        if let Err(error) = save_account(cx, cell, node, account, index.last_changed_at).boxed().await {
+    let is_requested = |account: &AccountId| accounts.as_ref().is_none_or(|accounts| accounts.contains(account));
+    let all_accounts = index.accounts.iter().chain(&index.copies).copied();
+    for account in all_accounts.filter(is_requested).collect::<Vec<_>>() {
+        if let Err(error) = save_account(cx, cell, node, account, &index).boxed().await {
             unsaved_accounts.push(account);
             first_error.get_or_insert(error.context(format!("account {account}")));
         }
@@ -135,7 +133,7 @@ async fn save_account(
     cell: &CellId,
     node: &CellNode,
     account: AccountId,
-    last_change: Timestamp,
+    index: &ExpelledIndex,
 ) -> anyhow::Result<()> {
     let source = cx.cell_admin.expelled_node_client(cell, node.node, account).await?;
 
@@ -153,6 +151,9 @@ async fn save_account(
     };
     let target = cx.cell_admin.transfer_client(&record.cell, account).await?.context("its cell is out of service")?;
     restrictions::synchronize(&cx.directory, &cx.cell_admin, account, &target.cell).await?;
+    if index.copies.contains(&account) && !may_lack_writes_of_copy(cx, &target).await? {
+        return Ok(());
+    }
 
     // Find the time at which the node's history diverged from the account's, so that a merge does not replace an object
     // that the node never had. Use the earliest of the failover, the expulsion and the node's last change, because the
@@ -161,7 +162,7 @@ async fn save_account(
     let diverged_at = failovers
         .map(|(_, failover)| failover.failed_over_at)
         .chain(expulsion.map(|entry| entry.imposed_at))
-        .fold(Timestamp(last_change.0 + 1), Timestamp::min);
+        .fold(Timestamp(index.last_changed_at.0 + 1), Timestamp::min);
 
     let recovery = UnsentWriteSearch {
         deposed_cell: &source,
@@ -170,10 +171,20 @@ async fn save_account(
         failed_over_at: Some(diverged_at),
     };
 
-    if let Some((count, first_failure)) = copy_unsent(cx, recovery).await? {
-        bail!("{} cannot be copied; the first is {first_failure}", text::format_count(count, "write"));
+    if let Some(failures) = copy_unsent(cx, recovery).await? {
+        bail!(failures.describe("write"));
     }
     Ok(())
+}
+
+/// Whether the account may lack writes that a copy of it, such as a standby, has received. If the account is served and
+/// has never lost changes, a copy differs from it only by data that the tenant has deleted.
+async fn may_lack_writes_of_copy(cx: &Context, serving_cell: &CellClient) -> anyhow::Result<bool> {
+    let presence = serving_cell.status().await?.presence;
+    ensure!(matches!(presence, AccountPresence::Serving { .. }), "cell {} is not serving it yet", serving_cell.cell);
+
+    let restrictions = read::restrictions(&cx.directory.linearizable_view().await?, Some(serving_cell.account))?;
+    Ok(lost_changes::recorded_losses(&restrictions).next().is_some())
 }
 
 /// Fails if the node has a locked version of a purged account. The purge checked only the locks in the cell that served

@@ -62,8 +62,8 @@ fn unsaved_writes_error(id: &CellId, node: NodeId, advice: &str) -> HttpError {
     ))
 }
 
-/// Returns advice on saving the writes of an expelled node, or `None` if the node has lost its index or the operator
-/// has declared it lost.
+/// Returns advice on saving the writes of an expelled node, or `None` if the operator has declared it lost and its
+/// index cannot be read.
 async fn advice_for_saving(
     cx: &Context,
     id: &CellId,
@@ -71,9 +71,9 @@ async fn advice_for_saving(
     is_lost: bool,
 ) -> Result<Option<&'static str>, HttpError> {
     Ok(match cx.cell_admin.node_status(id, cx.cell_admin.address_of(id, node)?).await {
-        Ok(status) if status.applied_index == 0 => None,
-        Ok(_) => Some("Wait until `bulkhead health` reports that they are saved"),
-        Err(_) if is_lost => None,
+        Ok(status) if status.applied_index > 0 => Some("Wait until `bulkhead health` reports that they are saved"),
+        _ if is_lost => None,
+        Ok(_) => Some("It has started without its index; if that disk still exists, mount it and restart the node"),
         Err(_) => Some("Start the node to save them"),
     })
 }

@@ -55,7 +55,8 @@ impl CellController {
         })
         .await;
 
-        if self.must_keep_expelled_node(id, cell, old_status.as_ref()).await? {
+        let has_old_index = old_status.as_ref().is_some_and(|status| status.applied_index > 0);
+        if (has_old_index || !is_old_lost) && self.wait_for_unsaved_writes(id, cell, replacement.old).await? {
             return Ok(());
         }
 
@@ -86,20 +87,17 @@ impl CellController {
         self.execute_next_action(id, cell, replacement, &observation).await
     }
 
-    /// Returns whether the replacement must wait because the old node was declared lost but has come back with unsaved
-    /// writes.
-    async fn must_keep_expelled_node(
-        &self,
-        id: &CellId,
-        cell: &Cell,
-        old: Option<&NodeStatus>,
-    ) -> Result<bool, DirectoryError> {
-        let Some(node) = old.filter(|old| old.applied_index > 0).map(|old| old.node) else { return Ok(false) };
+    /// Returns whether a recovery has expelled the node and its writes have not been saved, and if so reports that the
+    /// replacement is waiting for them.
+    async fn wait_for_unsaved_writes(&self, id: &CellId, cell: &Cell, node: NodeId) -> Result<bool, DirectoryError> {
         if !read::has_unsaved_writes(&self.directory.local_view(), id, node)? {
             return Ok(false);
         }
 
-        let message = format!("waiting until the writes of node {id}-{node} are saved; stop that node to give them up");
+        let message = format!(
+            "waiting until the writes of node {id}-{node} are saved (see `bulkhead health`). \
+             To give them up, stop that node and run: bulkhead node replace {id}-{node} --lost"
+        );
         self.record_progress_once(cell, &message).await?;
         Ok(true)
     }

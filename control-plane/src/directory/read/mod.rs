@@ -329,6 +329,11 @@ pub fn expelled_write_recovery(
     id: &CellId,
     node: NodeId,
 ) -> Result<Option<ExpelledWriteRecovery>, StoreError> {
+    Ok(expelled_node(view, id, node)?.map(|record| record.write_recovery))
+}
+
+/// Like [`expelled_write_recovery`], but returns the whole record.
+pub fn expelled_node(view: &dyn StateReader, id: &CellId, node: NodeId) -> Result<Option<ExpelledNode>, StoreError> {
     if !restrictions(view, None)?.is_expelled(id, node) {
         return Ok(None);
     }
@@ -338,7 +343,11 @@ pub fn expelled_write_recovery(
 
     let stored: Option<ExpelledNode> = get(view, keys::META, &keys::expelled_node(id, node))?;
     let stored = stored.filter(|stored| stored.cell_created == cell.created);
-    Ok(Some(stored.map_or(ExpelledWriteRecovery::Pending, |stored| stored.write_recovery)))
+    Ok(Some(stored.unwrap_or(ExpelledNode {
+        cell_created: cell.created,
+        write_recovery: ExpelledWriteRecovery::Pending,
+        loss_count: 0,
+    })))
 }
 
 /// Whether the node is expelled, and may have writes that no other node has.

@@ -12,6 +12,9 @@ pub struct ExpelledNode {
     pub cell_created: Timestamp,
     #[serde(rename = "writes")]
     pub write_recovery: ExpelledWriteRecovery,
+    /// The number of times that accounts have lost changes since the node was expelled. The result of a search is
+    /// ignored if this has changed since the search started.
+    pub loss_count: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -75,8 +75,9 @@ fn version_13_encodings_match_release() {
     );
 
     let writes = ExpelledWriteRecovery::Failed { accounts: Some(vec![sample_account_id()]), reason: "a".into() };
-    lines.add("ExpelledWrites", &ExpelledNode { cell_created: Timestamp(2), write_recovery: writes });
-    let record = ExpelledNode { cell_created: Timestamp(2), write_recovery: ExpelledWriteRecovery::Saved };
+    lines.add("ExpelledWrites", &ExpelledNode { cell_created: Timestamp(2), write_recovery: writes, loss_count: 4 });
+    let record =
+        ExpelledNode { cell_created: Timestamp(2), write_recovery: ExpelledWriteRecovery::Saved, loss_count: 4 };
     let node = bulkhead_model::NodeId(3);
     lines.add_command("RecordExpelledWrites", RecordExpelledWrites { cell: sample_cell_id(), node, record });
     lines.assert_matches(include_str!("v13.txt"));

@@ -36,11 +36,18 @@ pub fn node_problems(
     let node = reports.node;
     let subject = format!("node {name}");
     let replace_command = format!("bulkhead node replace {cell}-{node}");
+    let has_unsaved_writes =
+        reports.expelled_writes.as_ref().is_some_and(|writes| *writes != ExpelledWriteRecovery::Saved);
     let status = match &reports.status {
+        Ok(status) if has_unsaved_writes && status.applied_index == 0 => {
+            let description = "was expelled by a recovery, and has started without its index";
+            let help = format!(
+                "to save its writes, mount its index disk and restart it; to give them up: {replace_command} --lost"
+            );
+            return vec![warning(ProblemKind::NodeWiped, &subject, description, WRITES_MISSING, help)];
+        }
         Ok(status) => status,
-        Err(error)
-            if reports.expelled_writes.as_ref().is_some_and(|writes| *writes != ExpelledWriteRecovery::Saved) =>
-        {
+        Err(error) if has_unsaved_writes => {
             let description = format!("was expelled by a recovery, and does not answer: {error}");
             let help =
                 format!("to save its writes: bulkhead node start {name}; to give them up: {replace_command} --lost");

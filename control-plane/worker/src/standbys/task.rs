@@ -14,7 +14,7 @@ use bulkhead_transfer::{
     call::{AccountStatus, Chunk, TransferFailure},
     series::{ImportSeries, RoundError},
     standby::{self, StandbyDigests},
-    unsent_writes::{SearchCursor, UnsentWriteSearch},
+    unsent_writes::{CopyFailures, SearchCursor, UnsentWriteSearch},
 };
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
@@ -161,12 +161,7 @@ pub struct CopyUnsent {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UnsentReport {
     Complete,
-    /// The number of writes that could not be copied, and the reason why the first one failed.
-    Incomplete {
-        count: u64,
-        #[serde(rename = "first")]
-        first_error: String,
-    },
+    Incomplete(CopyFailures),
 }
 
 impl Task for CopyUnsent {
@@ -187,8 +182,7 @@ impl Task for CopyUnsent {
             };
 
             let failures = pass.copy_page(&task_context.throttle).await?;
-            Ok(failures
-                .map_or(UnsentReport::Complete, |(count, first_error)| UnsentReport::Incomplete { count, first_error }))
+            Ok(failures.map_or(UnsentReport::Complete, UnsentReport::Incomplete))
         })
     }
 }

@@ -138,8 +138,8 @@ pub async fn abandon(State(cx): State<Context>, PathId(account): PathId<AccountI
     let has_failed = |entry: &AwaitedCell| entry.reason.as_deref().is_some_and(error_text::has_uncopyable_writes);
     let Some(AwaitedCell { cell, .. }) = deposed_cells.into_iter().find(has_failed) else {
         return Err(HttpError::conflict(format!(
-            "nothing to abandon: no cell has reported a failure to copy unsent writes of account {account}; if its \
-             cell has just returned, try again in a minute"
+            "nothing to abandon: no cell has reported that the remaining unsent writes of account {account} can never \
+             be copied; see `bulkhead account unsent {account}`"
         )));
     };
 

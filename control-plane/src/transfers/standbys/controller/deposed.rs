@@ -24,19 +24,14 @@ use crate::{
         standbys::{command::StandbyCommand, plan::LastFailover},
     },
 };
-use bulkhead_model::{
-    AccountId,
-    api::cell::AccountLocks,
-    error_text::{CANNOT_BE_COPIED, TransferErrorCode},
-    text,
-};
+use bulkhead_model::{AccountId, api::cell::AccountLocks, error_text::TransferErrorCode};
 use bulkhead_service::fail_point::FailPoint;
 use bulkhead_transfer::{
     AccountPresence, CellClient, PresenceOrder,
     call::{Call, OrderParams, TransferFailure, UnsentChanges},
     response::CodedFailure,
     ticket::TicketGrant,
-    unsent_writes::{UnsentCandidate, UnsentWriteSearch},
+    unsent_writes::{CopyFailures, UnsentCandidate, UnsentWriteSearch},
 };
 use bulkhead_worker::standbys::task::{CopyUnsent, UnsentReport};
 use bytes::Bytes;
@@ -260,9 +255,7 @@ pub(super) async fn save_unsent_writes(
     let cell = rescue_pass.deposed_cell.cell.clone();
     let reason = match copy_unsent_writes(cx, rescue_pass).await {
         Ok(None) => return Ok(()),
-        Ok(Some((count, first_error))) => {
-            format!("{} {CANNOT_BE_COPIED}; the first is {first_error}", text::format_count(count, "unsent write"))
-        }
+        Ok(Some(failures)) => failures.describe("unsent write"),
         Err(CodedFailure { failure: TransferFailure::Permanent(reason), .. }) => {
             format!("cannot search for unsent versions; check that both cells run the current build: {reason}")
         }
@@ -286,22 +279,19 @@ pub(super) async fn save_unsent_writes(
     Err(TransferFailure::Transient(reason))
 }
 
-/// Copies all unsent writes to the serving cell. If some could not be copied, returns their number and why the first
-/// one failed.
+/// Copies all unsent writes to the serving cell, and returns the failures, if any.
 ///
 /// Each page is confirmed before the next one, because nodes remember only a limited number of consumed queue messages.
 pub async fn copy_unsent_writes(
     cx: &Context,
     mut rescue_pass: UnsentWriteSearch<'_>,
-) -> Result<Option<(u64, String)>, CodedFailure> {
+) -> Result<Option<CopyFailures>, CodedFailure> {
     let mut failures = None;
     loop {
         let task = CopyUnsent { search: rescue_pass.cursor.clone(), failed_over_at: rescue_pass.failed_over_at };
         let Some(missing_writes) = rescue_pass.next_missing().await? else { return Ok(failures) };
-        if let Some((count, first_error)) = copy_page(cx, &rescue_pass, task, missing_writes).await? {
-            let (total, _) = failures.get_or_insert((0, first_error));
-            *total = count.saturating_add(*total);
-        }
+        let page_failures = copy_page(cx, &rescue_pass, task, missing_writes).await?;
+        failures = failures.into_iter().chain(page_failures).reduce(CopyFailures::combine);
     }
 }
 
@@ -311,7 +301,7 @@ async fn copy_page(
     rescue_pass: &UnsentWriteSearch<'_>,
     task: CopyUnsent,
     mut missing_writes: Vec<UnsentCandidate>,
-) -> Result<Option<(u64, String)>, CodedFailure> {
+) -> Result<Option<CopyFailures>, CodedFailure> {
     let account = rescue_pass.serving_cell.account;
     let serving_cell = &rescue_pass.serving_cell.cell;
     for _ in 0..UNSENT_PAGE_COPY_ATTEMPTS {
@@ -326,13 +316,17 @@ async fn copy_page(
         let grants = [(&rescue_pass.deposed_cell.cell, send_grant), (serving_cell, TicketGrant::ReceiveUnsent)];
         missing_writes = match jobs::job_between_cells(cx, account, grants, task.clone()).finish_with_code().await? {
             UnsentReport::Complete => rescue_pass.find_missing_on_all_nodes(missing_writes).await?,
-            UnsentReport::Incomplete { count, first_error } => return Ok(Some((count, first_error))),
+            UnsentReport::Incomplete(failures) => return Ok(Some(failures)),
         };
     }
 
-    let reason =
-        |name| format!("{name}: a transfer worker reported it as copied, but cell {serving_cell} does not have it");
-    Ok(missing_writes.first().map(|candidate| (missing_writes.len() as u64, reason(&candidate.name))))
+    Ok(missing_writes.first().map(|UnsentCandidate { name, .. }| CopyFailures {
+        count: missing_writes.len() as u64,
+        first_error: format!(
+            "{name}: a transfer worker reported it as copied, but cell {serving_cell} does not have it"
+        ),
+        is_permanent: false,
+    }))
 }
 
 /// Records in the directory the changes that the standby had not received. Returns their number, and the reason if the
