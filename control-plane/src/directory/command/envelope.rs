@@ -22,9 +22,9 @@ pub trait DirectoryCommand: Serialize + DeserializeOwned + Debug + Send + Sync +
     }
 }
 
-/// The name of an enum's variant.
-pub fn variant_name(value: &impl Debug) -> String {
-    format!("{value:?}").split(|c: char| !c.is_alphanumeric()).next().unwrap_or_default().to_owned()
+/// The serialized name of an enum's variant. The audit log stores it, so a renamed variant needs `#[serde(rename)]`.
+pub fn variant_name(value: &impl Serialize) -> String {
+    serde_variant::to_variant_name(value).expect("commands that are not enums define their own names").to_owned()
 }
 
 /// A command as it is stored in the Raft log.
