@@ -173,10 +173,7 @@ fn parse_operand(test: ConditionTest, value: &str, allow_variables: bool) -> Res
     let text = |wildcards| Pattern::parse(value, PatternSyntax { wildcards, variables: allow_variables });
     match test {
         ConditionTest::Equals => text(false).map(Operand::Text),
-        ConditionTest::EqualsIgnoreCase => {
-            Pattern::parse(&value.to_lowercase(), PatternSyntax { wildcards: false, variables: allow_variables })
-                .map(Operand::Text)
-        }
+        ConditionTest::EqualsIgnoreCase => text(false).map(|pattern| Operand::Text(pattern.into_lowercase())),
         ConditionTest::Like => text(true).map(Operand::Text),
         ConditionTest::Number(_) => {
             value.parse().map(Operand::Number).map_err(|_| format!("{value:?} is not a number"))
@@ -287,6 +284,12 @@ mod tests {
         let operands: Vec<_> = operands.iter().map(|value| (*value).to_owned()).collect();
         let condition = Condition::parse(operator, key, &operands, true).expect("a condition");
         condition.holds(&SingleKeyValues(condition.key.clone(), actual.to_vec()), false)
+    }
+
+    #[test]
+    fn ignoring_case_keeps_the_case_of_a_tag_key_in_a_variable() {
+        let variable = "${s3:ExistingObjectTag/Team}";
+        assert!(holds("StringEqualsIgnoreCase", "s3:ExistingObjectTag/Team", &[variable], &["Blue"]));
     }
 
     #[test]

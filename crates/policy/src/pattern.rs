@@ -62,6 +62,24 @@ impl Pattern {
         Ok(Self { tokens })
     }
 
+    /// Converts the text to lower case. The variables stay unchanged, because the keys of object tags are
+    /// case-sensitive.
+    #[must_use]
+    pub fn into_lowercase(self) -> Self {
+        let mut tokens = Vec::with_capacity(self.tokens.len());
+        for group in self.tokens.chunk_by(|a, b| matches!((a, b), (Token::Char(_), Token::Char(_)))) {
+            match group {
+                [Token::Variable { key, default }] => {
+                    tokens
+                        .push(Token::Variable { key: key.clone(), default: default.as_deref().map(str::to_lowercase) });
+                }
+                [wildcard @ (Token::AnyChar | Token::AnyString)] => tokens.push(wildcard.clone()),
+                chars => tokens.extend(literal_prefix(chars).to_lowercase().chars().map(Token::Char)),
+            }
+        }
+        Self { tokens }
+    }
+
     /// Whether `text` matches. `None` if a variable has no value in this request.
     pub fn matches(&self, text: &str, values: &dyn Values) -> Option<bool> {
         if !self.tokens.iter().any(|token| matches!(token, Token::Variable { .. })) {
@@ -92,17 +110,21 @@ impl Pattern {
 
     /// The text before the first wildcard or variable.
     pub fn literal_prefix(&self) -> String {
-        let literal = |token: &Token| match token {
-            Token::Char(char) => Some(*char),
-            Token::AnyChar | Token::AnyString | Token::Variable { .. } => None,
-        };
-        self.tokens.iter().map_while(literal).collect()
+        literal_prefix(&self.tokens)
     }
 
     /// Whether the pattern has a wildcard or a variable.
     pub fn has_wildcard_or_variable(&self) -> bool {
         self.tokens.iter().any(|token| !matches!(token, Token::Char(_)))
     }
+}
+
+fn literal_prefix(tokens: &[Token]) -> String {
+    let literal = |token: &Token| match token {
+        Token::Char(char) => Some(*char),
+        Token::AnyChar | Token::AnyString | Token::Variable { .. } => None,
+    };
+    tokens.iter().map_while(literal).collect()
 }
 
 /// Parses the contents of `${…}`.
