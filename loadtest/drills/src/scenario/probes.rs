@@ -109,14 +109,15 @@ struct Client {
 impl LoadWorker for Client {
     async fn step(&mut self) -> OperationResult {
         let key = format!("pulse/{}/{}", self.number, self.step_number / 2 % KEYS_PER_CLIENT);
-        let error = if self.step_number.is_multiple_of(2) {
+        let is_write = self.step_number.is_multiple_of(2);
+        let error = if is_write {
             put(&mut self.session, &self.bucket, &key, OBJECT_BYTES).await.failure_label()
         } else {
             get(&mut self.session, &self.bucket, &key).await
         };
 
         // After a failed write there is nothing to read, so skip the next step.
-        self.step_number += if error.is_some() { 2 } else { 1 };
+        self.step_number += if is_write && error.is_some() { 2 } else { 1 };
         OperationResult { bytes: OBJECT_BYTES, error }
     }
 }
