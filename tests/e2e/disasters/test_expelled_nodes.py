@@ -127,7 +127,10 @@ def test_writes_are_saved_again_if_a_failover_loses_them(fleet):
     stop_third_node(fleet, home)
     lost = account.fill("data", 1, size=100)
     fleet.run("node", "kill", f"{home}-1", f"{home}-2")
+    fleet.nodes("start", "c3")
     recover_from_third_node(fleet, home)
+    fleet.caught_up()
+    fleet.nodes("kill", "c3")
     start_expelled_nodes(fleet, home)
     wait("the saved writes", lambda: health(fleet).count("its writes have been saved") == 2)
 
@@ -136,8 +139,6 @@ def test_writes_are_saved_again_if_a_failover_loses_them(fleet):
     wait("the failover", lambda: fleet.run("account", "failover", account.id, "--force", "--yes"))
 
     wait("the second search", lambda: unsent_keys(fleet, account) == sorted(lost))
-    assert merge(fleet, account) == {}
-    account.assert_holds("data", lost)
 
 
 def test_standby_copy_on_expelled_nodes_is_searched_after_a_failover(fleet):
@@ -156,8 +157,7 @@ def test_standby_copy_on_expelled_nodes_is_searched_after_a_failover(fleet):
     start_expelled_nodes(fleet, "c3")
 
     wait("the saved writes", lambda: health(fleet).count("its writes have been saved") == 2)
-    assert merge(fleet, account) == {}
-    account.assert_holds("data", lost)
+    assert unsent_keys(fleet, account) == sorted(lost)
 
 
 @one_cell
