@@ -54,23 +54,21 @@ fn tests() -> Vec<Trial> {
     let skips_terraform = !is_ci && Command::new("terraform").arg("-help").output().is_err();
 
     vec![
-        test("a_stamp_or_removal_finishes_after_a_crash_at_any_step", || crash_at_all_fail_points().boxed_local()),
-        test("a_control_plane_that_loses_its_leader_loses_nothing_it_said_and_goes_on_without_help", || {
+        test("stamp_or_removal_finishes_after_a_crash_at_any_step", || crash_at_all_fail_points().boxed_local()),
+        test("new_leader_keeps_acknowledged_changes_and_continues_operations", || {
             lost_leader::run().map_ok(|pause| println!("the longest pause was {pause:?}")).boxed_local()
         }),
-        test("a_lost_cell_is_written_off_by_a_control_plane_that_is_killed", || {
+        test("write_off_finishes_after_a_crash_at_any_step", || {
             lost_cell::run().map_ok(|steps| println!("killed at {steps} steps")).boxed_local()
         }),
         // The Terraform provisioner's conformance is checked by the next test.
-        test("every_provisioner_plans_starts_replaces_and_removes_nodes_in_the_same_way", || {
+        test("all_provisioners_pass_the_conformance_checks", || {
             conformance::run(ProvisionerKind::Local)
                 .and_then(|()| conformance::run(ProvisionerKind::Hosts))
                 .boxed_local()
         }),
-        test("a_cell_that_terraform_makes_is_made_once_whatever_dies_and_leaves_nothing_behind", || {
-            terraform::run().boxed_local()
-        })
-        .with_ignored_flag(skips_terraform),
+        test("terraform_stamp_leaves_no_duplicates_or_orphans_after_crashes", || terraform::run().boxed_local())
+            .with_ignored_flag(skips_terraform),
     ]
 }
 

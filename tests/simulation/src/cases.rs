@@ -31,9 +31,9 @@ const CELL_CASES: &[Case] = &[
 ];
 
 const FLEET_CASES: &[Case] = &[
-    ("the_same_seed_gives_the_same_fleet", runner::same_seed_gives_same_fleet_run),
-    ("the_fleet_keeps_its_rules_whatever_the_operator_does", runner::fleet_invariants_hold_under_operator_commands),
-    ("a_lost_disk_is_reported_rebuilt_and_replaced", || {
+    ("same_seed_gives_same_fleet_run", runner::same_seed_gives_same_fleet_run),
+    ("fleet_invariants_hold_under_operator_commands", runner::fleet_invariants_hold_under_operator_commands),
+    ("lost_disk_is_reported_rebuilt_and_replaced", || {
         replay([
             "1 0:several-disks:0:0 0:hang-disk:0:1000 0:empty-disk:0:1000 0:add-disk:0:1000",
             "3 0:several-disks:0:0 0:add-disk:0:1000 1000:crash:0:1000 12000:fail-disk:0:1000 \
@@ -44,7 +44,7 @@ const FLEET_CASES: &[Case] = &[
         runner::run_disaster_seeds(if is_long_run() { 300 } else { 6 })
     }),
     ("health_reports_an_unusable_root_key", || replay(["3 0:key-service-fails:0:1"])),
-    ("a_move_waits_for_chunks_on_unmounted_disks", || {
+    ("move_waits_for_chunks_on_unmounted_disks", || {
         replay(["1 0:several-disks:0:0 0:start-without-disks:0:1000 5000:move:0:1000"])
     }),
     ("nine_nodes_survive_an_az_replacements_and_an_upgrade", || {
@@ -53,7 +53,7 @@ const FLEET_CASES: &[Case] = &[
             &["2 0:new-large-cell:0:0 0:five-voters:0:0"],
         ))
     }),
-    ("an_old_cell_of_nine_voters_keeps_its_placement", || replay(["1 0:old-large-cell:0:0"])),
+    ("old_cell_of_nine_voters_keeps_its_placement", || replay(["1 0:old-large-cell:0:0"])),
     ("coding_works_with_transfers_and_lost_disks", || {
         replay([
             "1 0:erasure-coding:0:0 0:degrade-coded-cell:0:0 5000:backup:0:1000 5000:add-standby:0:1000 \
@@ -64,8 +64,8 @@ const FLEET_CASES: &[Case] = &[
         ])
     }),
     ("coding_survives_replacements_by_the_operator", || replay(["1 0:erasure-coding:0:0", "4 0:erasure-coding:0:0"])),
-    ("an_old_cell_endpoint_works_during_and_after_a_move", || run_scenarios(&["endpoint-move"])),
-    ("a_cell_endpoint_stops_serving_an_account_that_has_failed_over", || {
+    ("old_cell_endpoint_works_during_and_after_a_move", || run_scenarios(&["endpoint-move"])),
+    ("cell_endpoint_stops_serving_an_account_that_has_failed_over", || {
         run_scenarios(&["endpoint-cut-off", "endpoint-returns"])
     }),
     ("cell_endpoints_work_without_routers_and_control_plane", || run_scenarios(&["endpoint-alone"])),
