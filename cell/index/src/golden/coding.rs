@@ -13,14 +13,11 @@ use bulkhead_model::{Timestamp, erasure::ErasureScheme};
 fn coding_records_match_golden_bytes() {
     let mut lines = GoldenLines(Vec::new());
     let time = Timestamp(3);
-    for (scheme, phase) in [
-        (ErasureScheme::FivePlusFour, CodingPhase::CopiesAndShards),
-        (ErasureScheme::NinePlusSix, CodingPhase::ShardsOnly),
+    for (label, scheme, phase) in [
+        ("CodedBlob.Coded", ErasureScheme::FivePlusFour, CodingPhase::CopiesAndShards),
+        ("CodedBlob.ShardsOnly", ErasureScheme::NinePlusSix, CodingPhase::ShardsOnly),
     ] {
-        lines.add(
-            &format!("CodedBlob.{phase:?}"),
-            &CodedBlob { scheme, len: 5, chunk_bytes: 8, phase, phase_started_at: time },
-        );
+        lines.add(label, &CodedBlob { scheme, len: 5, chunk_bytes: 8, phase, phase_started_at: time });
     }
 
     lines.add("Due", &CodingDueTime(time));

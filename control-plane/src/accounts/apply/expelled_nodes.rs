@@ -1,5 +1,5 @@
-//! Schedules another search of expelled nodes (nodes that a recovery has excluded from their cell) when an account loses
-//! changes. The lost changes may include writes that an earlier search had saved, or had found in the account.
+//! Schedules another search of expelled nodes (nodes that a recovery has excluded from their cell) when an account
+//! loses changes. These may include writes that an earlier search had saved, or had found in the account.
 
 use crate::{
     directory::{
