@@ -1,13 +1,13 @@
 //! Parses an issuer's public keys (a JSON Web Key Set) and verifies token signatures with them.
 
-use crate::{
-    limits::ISSUER_KEYS_MAX,
-    token::{Algorithm, IdentityToken},
+use crate::{limits::ISSUER_KEYS_MAX, token::IdentityToken};
+use jsonwebtoken::{
+    Algorithm, DecodingKey, DecodingKeyKind,
+    jwk::{AlgorithmParameters, EllipticCurve, Jwk, KeyAlgorithm, PublicKeyUse},
 };
-use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use ring::signature::{
     ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, RSA_PKCS1_2048_8192_SHA256, RSA_PKCS1_2048_8192_SHA384,
-    RSA_PKCS1_2048_8192_SHA512, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey,
+    RSA_PKCS1_2048_8192_SHA512, RsaPublicKeyComponents, UnparsedPublicKey,
 };
 use serde::Deserialize;
 use serde_json::Value;
@@ -20,7 +20,7 @@ pub struct IssuerKeys(Vec<Key>);
 struct Key {
     id: Option<String>,
     /// The only algorithm that the key may be used with, if it specifies one.
-    algorithm: Option<String>,
+    algorithm: Option<KeyAlgorithm>,
     material: KeyMaterial,
 }
 
@@ -36,21 +36,6 @@ struct KeySet {
     keys: Vec<Value>,
 }
 
-/// The fields of a key that matter here.
-#[derive(Deserialize)]
-struct JsonKey {
-    kty: String,
-    kid: Option<String>,
-    alg: Option<String>,
-    #[serde(rename = "use")]
-    purpose: Option<String>,
-    crv: Option<String>,
-    n: Option<String>,
-    e: Option<String>,
-    x: Option<String>,
-    y: Option<String>,
-}
-
 impl IssuerKeys {
     /// Parses an issuer's key set. Keys of unsupported types are skipped.
     ///
@@ -61,7 +46,7 @@ impl IssuerKeys {
         if keys.len() > ISSUER_KEYS_MAX {
             return Err(format!("it lists {} keys, but the maximum is {ISSUER_KEYS_MAX}", keys.len()));
         }
-        let parse_key = |key| serde_json::from_value(key).ok().and_then(Key::from_json);
+        let parse_key = |key| serde_json::from_value(key).ok().and_then(Key::from_jwk);
         Ok(Self(keys.into_iter().filter_map(parse_key).collect()))
     }
 
@@ -84,37 +69,32 @@ impl IssuerKeys {
 }
 
 impl Key {
-    fn from_json(json: JsonKey) -> Option<Self> {
-        let JsonKey { kty, kid, alg, purpose, crv, n, e, x, y } = json;
-        let decode = |text: Option<String>| BASE64.decode(text?).ok();
-        // Builds an uncompressed elliptic curve point. Both coordinates must have the length of the curve's field.
-        let point = |coordinate_len: usize| {
-            let x = decode(x)?;
-            let y = decode(y)?;
-            (x.len() == coordinate_len && y.len() == coordinate_len).then(|| [vec![4], x, y].concat())
-        };
-
-        let material = match (kty.as_str(), crv.as_deref()) {
-            ("RSA", _) => KeyMaterial::Rsa { n: strip_leading_zeros(decode(n)?), e: strip_leading_zeros(decode(e)?) },
-            ("EC", Some("P-256")) => KeyMaterial::P256(point(32)?),
-            ("EC", Some("P-384")) => KeyMaterial::P384(point(48)?),
+    fn from_jwk(jwk: Jwk) -> Option<Self> {
+        let material = match (&jwk.algorithm, DecodingKey::from_jwk(&jwk).ok()?.kind()) {
+            (AlgorithmParameters::RSA(_), DecodingKeyKind::RsaModulusExponent { n, e }) => {
+                KeyMaterial::Rsa { n: strip_leading_zeros(n), e: strip_leading_zeros(e) }
+            }
+            (AlgorithmParameters::EllipticCurve(key), DecodingKeyKind::SecretOrDer(point)) => match key.curve {
+                EllipticCurve::P256 => KeyMaterial::P256(point.clone()),
+                EllipticCurve::P384 => KeyMaterial::P384(point.clone()),
+                _ => return None,
+            },
             _ => return None,
         };
 
-        let is_for_signatures = purpose.is_none_or(|purpose| purpose == "sig");
-        is_for_signatures.then_some(Self { id: kid, algorithm: alg, material })
+        let is_for_signatures = jwk.common.public_key_use.is_none_or(|purpose| purpose == PublicKeyUse::Signature);
+        is_for_signatures.then_some(Self { id: jwk.common.key_id, algorithm: jwk.common.key_algorithm, material })
     }
 
     fn matches(&self, token: &IdentityToken) -> bool {
         let id_matches = token.key_id.is_none() || token.key_id == self.id;
-        let algorithm_matches =
-            self.algorithm.as_deref().is_none_or(|name| Algorithm::parse(name) == Some(token.algorithm));
+        let algorithm_matches = self.algorithm.is_none_or(|algorithm| algorithm == token.algorithm.into());
         let type_matches = match self.material {
             KeyMaterial::Rsa { .. } => {
-                matches!(token.algorithm, Algorithm::Rs256 | Algorithm::Rs384 | Algorithm::Rs512)
+                matches!(token.algorithm, Algorithm::RS256 | Algorithm::RS384 | Algorithm::RS512)
             }
-            KeyMaterial::P256(_) => token.algorithm == Algorithm::Es256,
-            KeyMaterial::P384(_) => token.algorithm == Algorithm::Es384,
+            KeyMaterial::P256(_) => token.algorithm == Algorithm::ES256,
+            KeyMaterial::P384(_) => token.algorithm == Algorithm::ES384,
         };
 
         id_matches && algorithm_matches && type_matches
@@ -125,7 +105,13 @@ impl Key {
         let signature = token.signature.as_slice();
         let result = match &self.material {
             KeyMaterial::Rsa { n, e } => {
-                RsaPublicKeyComponents { n, e }.verify(rsa_parameters(token.algorithm), text, signature)
+                let parameters = match token.algorithm {
+                    Algorithm::RS256 => &RSA_PKCS1_2048_8192_SHA256,
+                    Algorithm::RS384 => &RSA_PKCS1_2048_8192_SHA384,
+                    Algorithm::RS512 => &RSA_PKCS1_2048_8192_SHA512,
+                    _ => return false,
+                };
+                RsaPublicKeyComponents { n, e }.verify(parameters, text, signature)
             }
             KeyMaterial::P256(point) => UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point).verify(text, signature),
             KeyMaterial::P384(point) => UnparsedPublicKey::new(&ECDSA_P384_SHA384_FIXED, point).verify(text, signature),
@@ -135,17 +121,7 @@ impl Key {
     }
 }
 
-/// The RSA parameters for an algorithm. Only the `Rs*` algorithms occur, because only they [match](Key::matches) an RSA
-/// key.
-fn rsa_parameters(algorithm: Algorithm) -> &'static RsaParameters {
-    match algorithm {
-        Algorithm::Rs256 | Algorithm::Es256 => &RSA_PKCS1_2048_8192_SHA256,
-        Algorithm::Rs384 | Algorithm::Es384 => &RSA_PKCS1_2048_8192_SHA384,
-        Algorithm::Rs512 => &RSA_PKCS1_2048_8192_SHA512,
-    }
-}
-
 /// Removes leading zeros from a big-endian number. Some issuers send them, but `ring` rejects them.
-fn strip_leading_zeros(number: Vec<u8>) -> Vec<u8> {
-    number.into_iter().skip_while(|byte| *byte == 0).collect()
+fn strip_leading_zeros(number: &[u8]) -> Vec<u8> {
+    number.iter().copied().skip_while(|byte| *byte == 0).collect()
 }

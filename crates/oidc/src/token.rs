@@ -7,41 +7,13 @@ use crate::{
 };
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use bulkhead_model::Timestamp;
-use serde::{Deserialize, de::DeserializeOwned};
+use jsonwebtoken::{Algorithm, TokenData, dangerous::insecure_decode};
 use serde_json::{Map, Value};
 
 /// The supported signature algorithms. `none` is excluded because it proves nothing, and symmetric algorithms because
 /// an issuer publishes only public keys.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Algorithm {
-    Rs256,
-    Rs384,
-    Rs512,
-    Es256,
-    Es384,
-}
-
-impl Algorithm {
-    const ALL: [(&'static str, Self); 5] = [
-        ("RS256", Self::Rs256),
-        ("RS384", Self::Rs384),
-        ("RS512", Self::Rs512),
-        ("ES256", Self::Es256),
-        ("ES384", Self::Es384),
-    ];
-
-    pub fn parse(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|(candidate, _)| *candidate == name).map(|(_, algorithm)| algorithm)
-    }
-}
-
-#[derive(Deserialize)]
-struct Header {
-    alg: String,
-    kid: Option<String>,
-    /// Header extensions that a verifier must understand. None are supported.
-    crit: Option<Value>,
-}
+const ALGORITHMS: [Algorithm; 5] =
+    [Algorithm::RS256, Algorithm::RS384, Algorithm::RS512, Algorithm::ES256, Algorithm::ES384];
 
 /// A token whose signature is not verified yet.
 #[derive(Debug, Clone, PartialEq)]
@@ -70,32 +42,30 @@ impl IdentityToken {
             )));
         }
 
-        let mut parts = text.split('.');
-        let (Some(header), Some(claims), Some(signature), None) =
-            (parts.next(), parts.next(), parts.next(), parts.next())
-        else {
+        let Some((signing_input, signature)) = text.rsplit_once('.').filter(|_| text.split('.').count() == 3) else {
             return Err(invalid("it must have three parts separated by dots"));
         };
-
         let signature = BASE64.decode(signature).map_err(|_| invalid("its signature is not base64url"))?;
-        let Header { alg, kid, crit } = decode_part(header).ok_or_else(|| invalid("its header cannot be read"))?;
-        let Some(algorithm) = Algorithm::parse(&alg) else {
-            let supported = Algorithm::ALL.map(|(name, _)| name).join(", ");
-            return Err(invalid(&format!("it is signed with {alg:?}, but the supported algorithms are {supported}")));
-        };
 
-        if crit.is_some() {
+        // The issuer in the claims determines which keys verify the signature, so they must be decoded first.
+        let TokenData { header, claims } =
+            insecure_decode(text).map_err(|error| invalid(&format!("its header or claims cannot be read: {error}")))?;
+        if !ALGORITHMS.contains(&header.alg) {
+            let reason = format!("it is signed with {:?}, but the supported algorithms are {ALGORITHMS:?}", header.alg);
+            return Err(invalid(&reason));
+        }
+        if header.crit.is_some() {
             return Err(invalid("the crit header is not supported"));
         }
 
-        let raw_claims = decode_part(claims).ok_or_else(|| invalid("its claims cannot be read"))?;
-        let signing_input = text[..header.len() + 1 + claims.len()].to_owned();
-        Ok(Self { algorithm, key_id: kid, signing_input, signature, claims: Claims::from_json(raw_claims)? })
+        Ok(Self {
+            algorithm: header.alg,
+            key_id: header.kid,
+            signing_input: signing_input.to_owned(),
+            signature,
+            claims: Claims::from_json(claims)?,
+        })
     }
-}
-
-fn decode_part<T: DeserializeOwned>(text: &str) -> Option<T> {
-    serde_json::from_slice(&BASE64.decode(text).ok()?).ok()
 }
 
 /// The claims of a token.
