@@ -60,7 +60,7 @@ impl Form {
                 let (Some(min_bytes), Some(max_bytes)) = (min_bytes.as_u64(), max_bytes.as_u64()) else {
                     return Err(invalid("content-length-range needs two sizes."));
                 };
-                allowed_bytes = min_bytes..=max_bytes.min(PART_BYTES_MAX);
+                allowed_bytes = min_bytes.max(*allowed_bytes.start())..=max_bytes.min(*allowed_bytes.end());
                 continue;
             }
 
@@ -140,6 +140,9 @@ mod tests {
             check(&format!("{KEY_CONDITIONS}, {size_condition}"), &upload_fields).expect("allowed").allowed_bytes,
             1..=100
         );
+
+        let two_ranges = format!(r#"{KEY_CONDITIONS}, {size_condition}, ["content-length-range", 5, 200]"#);
+        assert_eq!(check(&two_ranges, &upload_fields).expect("allowed").allowed_bytes, 5..=100);
 
         for (conditions, key, expected_text) in [
             (KEY_CONDITIONS.to_owned(), "other/a", "Condition failed"),
