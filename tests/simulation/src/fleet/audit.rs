@@ -107,8 +107,8 @@ async fn read_unsent_writes(fleet: &Fleet, account: usize) -> Vec<FoundVersion> 
         return Vec::new();
     }
 
-    let report: Value =
-        fleet.query_cli_with_retries(&format!("account unsent {} --download unsent", fleet.account_id(account))).await;
+    let command = format!("account unsent {} --download unsent --allow-sse-s3", fleet.account_id(account));
+    let report: Value = fleet.query_cli_with_retries(&command).await;
     let read_entry = |entry: &Value| {
         let bucket = entry["bucket"].as_str().filter(|name| !name.starts_with("replicas"))?;
         let write = find_write(
